@@ -65,6 +65,11 @@ impl CallError {
         format!("rpc error: code = {:?} desc = {}", self.code, self.message)
     }
 
+    /// Whether history was asked for that is compacted.
+    pub(crate) fn is_of_compaction(&self) -> bool {
+        self.message.contains("required revision has been compacted")
+    }
+
     /// The time that the command has is over.
     pub(crate) fn deadline() -> Self {
         Self { code: tonic::Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() }

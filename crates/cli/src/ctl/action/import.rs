@@ -39,6 +39,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Leases that are asked about at the same time.
 const LEASES_ASKED_MAX: usize = 32;
+/// How long the server may take to say how far its history is compacted.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Everything, as a range.
 const ALL: &[u8] = b"\0";
 
@@ -194,7 +196,7 @@ impl Import {
                 self.refresh_leases().await?;
                 newest = self.newest().await?;
                 if self.revision == newest {
-                    let compact_revision = self.compacted().await;
+                    let compact_revision = self.compacted().await?;
                     let leases = self.leases.iter().map(|(&id, &ttl_s)| (id, ttl_s)).collect();
                     return Ok((newest, Next::End { revision: newest, compact_revision, leases }));
                 }
@@ -252,12 +254,22 @@ impl Import {
         Ok(())
     }
 
-    /// The revision up to which history is compacted; 0: nobody says so.
-    async fn compacted(&self) -> i64 {
+    /// The revision up to which history is compacted; 0: nothing is. All new members must learn the same.
+    async fn compacted(&self) -> Result<i64, Failure> {
+        let mut client = self.client.clone();
+        let deadline = client.command_deadline();
+        let oldest = pb::RangeRequest { key: ALL.into(), revision: 1, count_only: true, ..Default::default() };
+        match client.call(oldest, deadline).await {
+            Ok(_) => return Ok(0),
+            Err(error) if error.is_of_compaction() => {}
+            Err(error) => return Err(error.into()),
+        }
+        // Only a watch is told how much is gone.
         let create = pb::WatchCreateRequest { key: ALL.into(), start_revision: 1, ..Default::default() };
         let mut watch = Watch::new(self.client.clone(), create);
-        let reply = tokio::time::timeout(Duration::from_millis(200), watch.next()).await;
-        reply.map_or(0, |reply| reply.compact_revision)
+        let reply = tokio::time::timeout(ANSWER_TIMEOUT, watch.next()).await;
+        let reply = reply.map_err(|_| failed("the server does not say how far its history is compacted".to_owned()))?;
+        Ok(reply.compact_revision)
     }
 }
 

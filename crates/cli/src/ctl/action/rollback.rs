@@ -153,7 +153,7 @@ impl Former {
             Self::Kept(pages) => pages.next(client).await,
             Self::Restored(pages, restored) => pages.next_of(async |range| answer(restored, &range)).await,
         };
-        next.map_err(|error| match error.message.contains("has been compacted") {
+        next.map_err(|error| match error.is_of_compaction() {
             true => {
                 let message = format!("{error}: only a backup still has these keys (--backup=URL)");
                 Failure::new(failure::SERVER, message)
