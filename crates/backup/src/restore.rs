@@ -16,10 +16,12 @@ use quorate_node::replay;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPiece, Checkpoint, CommandBatch, LogEntry};
+use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
 use quorate_store::seed::StoreSeed;
-use quorate_store::store::Store;
+use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Read at once of an object, bytes.
 const PART_BYTES: u64 = 8 << 20;
@@ -68,6 +70,22 @@ impl<'a> Source<'a> {
     /// Goes on where the restored store is another one than the uploader had. That member may have been the wrong one.
     pub fn accepting_differences(self, accepts_differences: bool) -> Self {
         Self { accepts_differences, ..self }
+    }
+
+    /// Makes a store of it, in the empty folder `home`.
+    pub fn restore(
+        &self,
+        disk: Arc<dyn Disk>,
+        home: &str,
+        config: StoreConfig,
+        progress: &mut Progress<'_>,
+    ) -> Result<(Store, Reached), ReadError> {
+        let mut seed = StoreSeed::begin(disk.clone(), home, config.revlog)?;
+        let checkpoint = self.seed(&mut seed, progress)?;
+        seed.finish(checkpoint)?;
+        let mut store = Store::open(disk, home, config, Bootstrap::default())?;
+        let reached = self.replay(&mut store, progress)?;
+        Ok((store, reached))
     }
 
     /// Puts the copy's records into `seed`; answers what else the store had.

@@ -186,7 +186,7 @@ impl Shipper {
 
     /// Whether to take over from another member.
     fn consider(&mut self, now: Now, view: &BackupView, mark: &BackupMark) -> Result<Turn, DiskError> {
-        if view.changes == changes_of(mark) && mark.member != 0 {
+        if view.is_covered_by(mark) && mark.member != 0 {
             self.seen.1 = now.ms;
             return Ok(Turn::default());
         }
@@ -219,7 +219,7 @@ impl Shipper {
         done: &mut BackupMark,
         depot: &dyn Depot,
     ) -> Result<bool, DiskError> {
-        let is_light = view.changes == changes_of(done);
+        let is_light = view.is_covered_by(done);
         if view.digest == done.digest || (is_light && now.ms < self.light_ms) {
             return Ok(false);
         }
@@ -309,11 +309,6 @@ impl Shipper {
             (done.log_bytes, done.log_objects) = (0, 0);
         }
     }
-}
-
-/// The changes behind which a mark stands.
-fn changes_of(mark: &BackupMark) -> (i64, u64, u64) {
-    (mark.revision, mark.v2_index, mark.auth_revision)
 }
 
 /// Removes what need not be kept any more, of earlier orders, too; answers how many objects that were.

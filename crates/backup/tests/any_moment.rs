@@ -24,7 +24,6 @@ use quorate_proto::quoratepb::{
 use quorate_store::disk::Disk;
 use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::revlog::RevLogConfig;
-use quorate_store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -207,14 +206,9 @@ impl Scene {
     }
 
     fn fill(&self, source: &Source<'_>) -> Result<(Store, Reached), String> {
-        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        let mut seed = StoreSeed::begin(disk.clone(), "store", REVLOG).expect("a new folder");
-        let checkpoint: Checkpoint = source.seed(&mut seed, &mut |_| {}).map_err(|error| error.to_string())?;
-        seed.finish(checkpoint).expect("the disk works");
-        let mut store =
-            Store::open(disk, "store", StoreConfig { revlog: REVLOG }, Bootstrap::default()).expect("a store");
-        let reached = source.replay(&mut store, &mut |_| {}).map_err(|error| error.to_string())?;
-        Ok((store, reached))
+        let disk = Arc::new(MemoryDisk::new());
+        let restored = source.restore(disk, "store", StoreConfig { revlog: REVLOG }, &mut |_| {});
+        restored.map_err(|error| error.to_string())
     }
 
     fn restore(&self, target: Target) -> Result<Known, String> {

@@ -20,8 +20,7 @@ use quorate_folder::layout::{REVISION_LOG, STORE};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_store::disk::Disk;
 use quorate_store::error::Error;
-use quorate_store::seed::StoreSeed;
-use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_store::store::{Store, StoreConfig};
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -140,11 +139,7 @@ impl Restored {
         let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
         let folder = Folder(std::env::temp_dir().join(name));
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&folder.0, Durability::Unsynced));
-        let mut seed = StoreSeed::begin(disk.clone(), STORE, REVISION_LOG)?;
-        let checkpoint = source.seed(&mut seed, progress)?;
-        seed.finish(checkpoint)?;
-        let mut store = Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
-        let reached = source.replay(&mut store, progress)?;
+        let (store, reached) = source.restore(disk, STORE, StoreConfig { revlog: REVISION_LOG }, progress)?;
         Ok((Self { store, _folder: folder }, reached))
     }
 

@@ -29,6 +29,16 @@ impl BackupView {
         let BackupState { order: Some(order), mark: Some(mark) } = &self.state else { return None };
         (order.run != 0).then_some((order, mark))
     }
+
+    /// Whether a mark stands behind all changes of data.
+    pub fn is_covered_by(&self, mark: &BackupMark) -> bool {
+        self.changes == (mark.revision, mark.v2_index, mark.auth_revision)
+    }
+
+    /// Whether everything is uploaded that has to be.
+    pub fn is_up_to_date(&self) -> bool {
+        self.running().is_none_or(|(_, mark)| self.is_covered_by(mark))
+    }
 }
 
 impl Backup {

@@ -1,14 +1,14 @@
 //! `quorate ctl backup`: what a member says of the cluster's continuous backup, and how a client changes it.
 
 use super::ClientSurface;
-use crate::backup::{is_up_to_date, try_out};
+use crate::backup::try_out;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::method::Method;
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupOrder, BackupRequest, BackupResponse, BackupState};
+use quorate_proto::quoratepb::{BackupOrder, BackupRequest, BackupResponse};
 use std::time::Instant;
 
 /// Carries a request out.
@@ -30,10 +30,8 @@ pub(super) async fn backup(surface: &ClientSurface, bytes: Bytes) -> Result<Byte
     let view = backend.reader().backup();
     let mark = view.state.mark.clone().unwrap_or_default();
     let (waiting_entries, waiting_since_unix_s) =
-        if is_up_to_date(&view) { (0, 0) } else { (view.applied_index.saturating_sub(mark.index), mark.unix_s) };
-    let BackupState { order, mark } = view.state;
-    let state = Some(BackupState { order, mark });
-    Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s }))
+        if view.is_up_to_date() { (0, 0) } else { (view.applied_index.saturating_sub(mark.index), mark.unix_s) };
+    Ok(framed(&BackupResponse { state: Some(view.state), waiting_entries, waiting_since_unix_s, unix_s }))
 }
 
 fn precondition(text: impl Into<String>) -> Status {

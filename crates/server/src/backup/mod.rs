@@ -6,7 +6,7 @@
 mod copy;
 mod upload;
 
-pub(crate) use upload::{is_up_to_date, try_out};
+pub(crate) use upload::try_out;
 
 use quorate_backup::key::Key;
 use quorate_folder::layout::Folders;

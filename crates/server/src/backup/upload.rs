@@ -7,7 +7,6 @@ use quorate_backup::depot::{Depot, DepotError, Listed, Part, Upload};
 use quorate_backup::ship::{Now, Shipper, Turn};
 use quorate_depot::{Purpose, open};
 use quorate_proto::quoratepb::BackupMark;
-use quorate_store::backup::BackupView;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::io;
@@ -148,9 +147,4 @@ fn tell(own_id: u64, before: &BackupMark, mark: &BackupMark) {
 /// For `quorate ctl backup start`: whether the place takes what is written there, as far as this member can say.
 pub(crate) fn try_out(url: &str) -> Result<(), DepotError> {
     open(url, Purpose::Upload)?.list("").map(drop)
-}
-
-/// Whether nothing is to be uploaded.
-pub(crate) fn is_up_to_date(view: &BackupView) -> bool {
-    view.running().is_none_or(|(_, mark)| view.changes == (mark.revision, mark.v2_index, mark.auth_revision))
 }

@@ -2,7 +2,6 @@
 
 use crate::api::ClientSurface;
 use crate::api::maintenance::shown_size;
-use crate::backup::is_up_to_date;
 use quorate_member::metrics::exposition::{Exposition, Kind, label};
 use quorate_proto::etcdserverpb::AlarmType;
 use std::time::Instant;
@@ -112,7 +111,7 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     let reader = surface.backend.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
-    let waiting_s = backup.running().filter(|_| !is_up_to_date(&backup)).map_or(0, |(order, mark)| {
+    let waiting_s = backup.running().filter(|_| !backup.is_up_to_date()).map_or(0, |(order, mark)| {
         let now_s = surface.backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;
         u64::try_from(now_s - mark.unix_s.max(order.unix_s)).unwrap_or(0)
     });

@@ -18,11 +18,9 @@ use quorate_backup::ship::Now;
 use quorate_node::api::Input;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, Command, TimeMark};
-use quorate_store::disk::Disk;
 use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revlog::RevLogConfig;
-use quorate_store::seed::StoreSeed;
-use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_store::store::StoreConfig;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -142,13 +140,9 @@ impl World {
     fn restore(&mut self, listed: &[quorate_backup::depot::Listed], target: Target) -> Result<u64, Violation> {
         let failed = |what: String| Violation::new(NAME, format!("{target:?}: {what}"));
         let source = Source::new(&self.backups.depot, None, plan(listed, "", target).map_err(failed)?);
-        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        let mut seed = StoreSeed::begin(disk.clone(), "store", REVLOG).expect("memory works");
-        let checkpoint = source.seed(&mut seed, &mut |_| {}).map_err(|error| failed(error.to_string()))?;
-        seed.finish(checkpoint).expect("memory works");
-        let config = StoreConfig { revlog: REVLOG };
-        let mut store = Store::open(disk, "store", config, Bootstrap::default()).expect("memory works");
-        source.replay(&mut store, &mut |_| {}).map_err(|error| failed(error.to_string()))?;
+        let restored =
+            source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {});
+        let (store, _) = restored.map_err(|error| failed(error.to_string()))?;
         let stats = store.reader().stats();
         let expected = self.log.revision_at(stats.applied_index);
         let is_whole_entry = stats.revision == expected;
