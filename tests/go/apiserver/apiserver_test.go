@@ -65,22 +65,11 @@ func start(t *testing.T, members []*Server) *kubernetes {
 	address := Address(t)
 	host, port, err := net.SplitHostPort(address)
 	Must(t, err)
-	command := exec.Command(program, "--etcd-servers", strings.Join(endpoints, ","), "--etcd-compaction-interval=3s",
+	Beside(t, program, "--etcd-servers", strings.Join(endpoints, ","), "--etcd-compaction-interval=3s",
 		"--bind-address", host, "--secure-port", port, "--cert-dir", folder, "--endpoint-reconciler-type=none",
 		"--token-auth-file", file("tokens.csv", []byte(token+",admin,1,system:masters\n")), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file", accounts,
 		"--service-account-signing-key-file", accounts, "--disable-admission-plugins=ServiceAccount", "--service-cluster-ip-range=10.0.0.0/24")
-	said := &Log{}
-	command.Stdout, command.Stderr = said, said
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	Must(t, command.Start())
-	t.Cleanup(func() {
-		command.Process.Kill()
-		command.Wait()
-		if t.Failed() {
-			t.Log(said.Tail(40))
-		}
-	})
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	k := &kubernetes{"https://" + address, &http.Client{Transport: transport, Timeout: 30 * time.Second}}
 	Eventually(t, startLimit, "the API server", func() error { return k.ask("GET", "/readyz", nil, nil) })

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os/exec"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -16,20 +15,7 @@ import (
 // entrance starts a proxy with a command line, and gives its log once it says that it is ready.
 func entrance(t *testing.T, ready string, line ...string) *Log {
 	t.Helper()
-	log := &Log{}
-	process := exec.Command(line[0], line[1:]...)
-	process.Stdout, process.Stderr = log, log
-	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := process.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		process.Process.Kill()
-		process.Wait()
-		if t.Failed() {
-			t.Logf("log of %v:\n%s", line, log.Tail(40))
-		}
-	})
+	log := Beside(t, line...)
 	Eventually(t, ReadyLimit, ready, func() error {
 		if !strings.Contains(log.Text(), ready) {
 			return Wanted("%s", log.Text())

@@ -11,10 +11,8 @@ import (
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -58,23 +56,12 @@ func startStorage(t *testing.T) *storage {
 	host, _, err := net.SplitHostPort(Address(t))
 	Must(t, err)
 	port := 20000 + rand.Intn(20000)
-	arguments := []string{"server", "-dir", folder, "-ip", host, "-ip.bind", host, "-volume.max=20", "-master.volumeSizeLimitMB=64",
+	arguments := []string{"weed", "server", "-dir", folder, "-ip", host, "-ip.bind", host, "-volume.max=20", "-master.volumeSizeLimitMB=64",
 		"-s3", "-s3.config", accounts}
 	for number, part := range []string{"master.port", "volume.port", "filer.port", "s3.port"} {
 		arguments = append(arguments, fmt.Sprintf("-%s=%d", part, port+number), fmt.Sprintf("-%s.grpc=%d", part, port+10+number))
 	}
-	command := exec.Command("weed", arguments...)
-	said := &Log{}
-	command.Stdout, command.Stderr = said, said
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	Must(t, command.Start())
-	t.Cleanup(func() {
-		command.Process.Kill()
-		command.Wait()
-		if t.Failed() {
-			t.Logf("log of the S3 server:\n%s", said.Tail(30))
-		}
-	})
+	Beside(t, arguments...)
 	Eventually(t, startLimit, "a bucket", func() error {
 		reply, err := http.Post(fmt.Sprintf("http://%s:%d/buckets/%s/", host, port+2, bucket), "", nil)
 		if err != nil {
