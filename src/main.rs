@@ -4,12 +4,13 @@
 //! Owns the choice between them, and nothing else.
 
 use quorate_cli::{Called, Offer, Page};
+use quorate_profile::heap::Sampled;
 use quorate_server::entry;
 use std::path::Path;
 use std::process::ExitCode;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Sampled<mimalloc::MiMalloc> = Sampled(mimalloc::MiMalloc);
 
 const HELP: &str = "Quorate keeps a small amount of important data on several machines at once, and speaks etcd's API.
 

@@ -15,11 +15,12 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 18] = [
+const EDGES: [(&str, &[&str]); 19] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-text", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
     ("quorate-dns", &[]),
+    ("quorate-profile", &[]),
     ("quorate-proto", &[]),
     ("quorate-store", &["quorate-proto"]),
     ("quorate-node", &["quorate-proto", "quorate-store"]),
@@ -51,6 +52,7 @@ const EDGES: [(&str, &[&str]); 18] = [
             "quorate-text",
             "quorate-net",
             "quorate-member",
+            "quorate-profile",
             "quorate-proto",
             "quorate-store",
             "quorate-node",
@@ -75,7 +77,7 @@ const EDGES: [(&str, &[&str]); 18] = [
         ],
     ),
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup"]),
-    ("quorate", &["quorate-server", "quorate-cli"]),
+    ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
     ("quorate-fuzz", &["quorate-proto", "quorate-store", "quorate-node"]),
     // For applications, against any store with etcd's API: it knows the published client only.

@@ -18,9 +18,7 @@ use quorate_proto::etcdserverpb::{
     AuthUserAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, Member, PutRequest,
 };
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{
-    BackupOrder, Checkpoint, Command, CommandBatch, ConfState, LogEntry, TimeMark, V2Change,
-};
+use quorate_proto::quoratepb::{BackupOrder, Command, CommandBatch, ConfState, LogEntry, TimeMark, V2Change};
 use quorate_store::disk::Disk;
 use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::revlog::RevLogConfig;

@@ -8,6 +8,8 @@ use http::{Response, StatusCode};
 use serde_json::json;
 
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
+/// The content type of pages for browsers.
+pub const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// `/version`, of clients and of peers.

@@ -104,6 +104,9 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
 
 fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     log_settings(&config);
+    if config.operability.profiling_pages {
+        crate::http::profiles::enable();
+    }
     ensure_files()?;
     ensure_can_begin(&config)?;
     let tls = load_tls(&config)?;

@@ -29,3 +29,10 @@ func ownFlags(t testing.TB, binary string) []string {
 	}
 	return []string{"--quorate-client-threads=3"}
 }
+
+// OnBoth runs a test with real etcd and with our server.
+func OnBoth(t *testing.T, test func(t *testing.T, binary string)) {
+	t.Helper()
+	t.Run("etcd", func(t *testing.T) { test(t, Programs(t).Peer) })
+	t.Run("ours", func(t *testing.T) { test(t, Programs(t).Server) })
+}

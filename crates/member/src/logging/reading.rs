@@ -5,6 +5,7 @@
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::{AsFd, AsRawFd};
@@ -74,7 +75,9 @@ impl ReadOutput {
         let mut left = text;
         while !left.is_empty() {
             let patience = if state.stands_still { &NO_PATIENCE } else { &PATIENCE };
-            let is_ready = matches!(poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(patience)), Ok(1..));
+            // The signal of a CPU profile must not pass for a reader that stands still.
+            let polled = retry_on_intr(|| poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(patience)));
+            let is_ready = matches!(polled, Ok(1..));
             let piece = &left[..left.len().min(PIECE_BYTES)];
             match if is_ready { (&self.file).write(piece) } else { Err(ErrorKind::WouldBlock.into()) } {
                 Ok(written) => left = &left[written..],

@@ -5,6 +5,7 @@ mod debug;
 mod form;
 mod health;
 mod path;
+pub(crate) mod profiles;
 pub(crate) mod watching;
 
 use crate::api::{ClientSurface, Stopping};
@@ -116,6 +117,9 @@ async fn page(
         Some(response) => Some(response),
         None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => Some(method_not_allowed()),
         None if path == "/version" => Some(content(JSON, version_text(&surface.backend.reader().cluster_version()))),
+        None if surface.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
+            Some(Box::pin(profiles::answer(path, query)).await)
+        }
         None => debug::answer(surface, path).or_else(|| dashboard::answer(surface, method, headers, path)),
     };
     found.unwrap_or_else(|| refusal(StatusCode::NOT_FOUND, NO_PAGE))

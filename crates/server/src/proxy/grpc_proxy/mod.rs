@@ -13,6 +13,7 @@ mod settings;
 mod watch;
 
 use crate::api::{response, unknown};
+use crate::http::profiles;
 use crate::proxy::beside_start;
 use crate::proxy::discover::discover;
 use crate::service::tell_ready;
@@ -73,6 +74,7 @@ struct Proxy {
     answer_bytes_max: usize,
     calls: pages::Calls,
     logs_calls: bool,
+    serves_profiles: bool,
     /// For the members' pages.
     pages_dialer: TlsDialer,
 }
@@ -145,8 +147,12 @@ fn run(flags: &Values, settings: Settings) -> Result<(), String> {
             answer_bytes_max: settings.answer_bytes_max,
             calls: pages::Calls::default(),
             logs_calls: settings.logs_calls,
+            serves_profiles: flags.is_set("enable-pprof"),
             pages_dialer: dialer(Protocol::Http1)?,
         });
+        if proxy.serves_profiles {
+            profiles::enable();
+        }
         serve(proxy, &settings).await
     })
 }
@@ -228,7 +234,11 @@ async fn answer(
         if request.method() != http::Method::GET {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
         }
-        return pages::answer(&proxy, request.uri().path()).await;
+        let path = request.uri().path();
+        if proxy.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {
+            return Box::pin(profiles::answer(path, request.uri().query().unwrap_or(""))).await;
+        }
+        return pages::answer(&proxy, path).await;
     }
     let path = request.uri().path();
     let Some(method) = Method::find(path) else { return refused(&unknown(path)) };

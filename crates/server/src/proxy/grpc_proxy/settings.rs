@@ -41,7 +41,7 @@ static FLAGS: &[Flag] = &[
     flag("dial-keepalive-timeout", Kind::Duration, "duration", "20s", "longest wait for the answer to such a ping"),
     flag("discovery-srv", Kind::Text, "string", "", "domain whose DNS records list the endpoints"),
     flag("discovery-srv-name", Kind::Text, "string", "", "suffix of the DNS service name"),
-    flag("enable-pprof", Kind::Bool, "", "", "accepted for etcd's sake, without effect"),
+    flag("enable-pprof", Kind::Bool, "", "", "serve CPU and heap profiles below /debug/pprof/"),
     flag("endpoints", Kind::Text, "strings", "[127.0.0.1:2379]", "endpoints of the cluster, comma separated"),
     flag("endpoints-auto-sync-interval", Kind::Duration, "duration", "", "interval at which the endpoints are taken from the cluster's list of members (0: never)"),
     flag("experimental-enable-grpc-logging", Kind::Bool, "", "", "log every call, without keys and values"),

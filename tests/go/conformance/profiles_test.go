@@ -1,0 +1,91 @@
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	. "quorate/tests/harness"
+)
+
+// profileNames waits until Go's own tool finds a function in a profile.
+func profileNames(t *testing.T, url, kind, function string) {
+	t.Helper()
+	// The first call compiles the tool.
+	Eventually(t, 4*ReadyLimit, url, func() error {
+		command := exec.CommandContext(t.Context(), "go", "tool", "pprof", "-traces", url)
+		command.Env = append(os.Environ(), "PPROF_TMPDIR="+t.TempDir())
+		text, err := command.CombinedOutput()
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", url, err, text)
+		}
+		if !strings.Contains(string(text), "Type: "+kind) || !strings.Contains(string(text), function) {
+			return Wanted("%s and %s in\n%.2000s", kind, function, text)
+		}
+		return nil
+	})
+}
+
+// codeOf is a part of the names of a server's functions.
+func codeOf(t *testing.T, binary string) string {
+	if binary == Programs(t).Server && OursIsQuorate(t) {
+		return "quorate_"
+	}
+	return "go.etcd.io/"
+}
+
+// keepWriting puts values until the test ends.
+func keepWriting(t *testing.T, s *Server) {
+	client := Client(t, s)
+	go func() {
+		for number := 0; t.Context().Err() == nil; number++ {
+			client.Put(t.Context(), fmt.Sprintf("%02000d", number), "v")
+		}
+	}()
+}
+
+func TestProfilesAreReadByPprof(t *testing.T) {
+	OnBoth(t, func(t *testing.T, binary string) {
+		member, proxy := Single(t, binary, "--enable-pprof"), NewServer(t, binary, "proxy")
+		Beside(t, binary, "grpc-proxy", "start", "--enable-pprof", "--listen-addr", proxy.Endpoint(),
+			"--advertise-client-url", proxy.Endpoint(), "--endpoints", member.ClientURL, "--data-dir", t.TempDir())
+		Eventually(t, ReadyLimit, "the proxy", proxy.Healthy)
+		keepWriting(t, proxy)
+		for page, kind := range map[string]string{"profile?seconds=1": "cpu", "heap?gc=1": "inuse_space", "allocs?seconds=1": "alloc_space"} {
+			profileNames(t, member.ClientURL+"/debug/pprof/"+page, kind, codeOf(t, binary))
+		}
+		profileNames(t, proxy.ClientURL+"/debug/pprof/profile?seconds=1", "cpu", codeOf(t, binary))
+	})
+}
+
+func TestProfilesThatAreRefused(t *testing.T) {
+	NewPair(t).Both(t, func(t *testing.T, s *Side) { page(t, s, "GET", "/debug/pprof/heap", "") })
+	NewPair(t, "--enable-pprof").Both(t, func(t *testing.T, s *Side) {
+		for _, name := range []string{"nonsense", "heap?seconds=x", "heap?seconds=-1", "allocs?seconds=0"} {
+			page(t, s, "GET", "/debug/pprof/"+name, "")
+		}
+		// Of two long profiles, only the refused one is answered.
+		ctx, hangUp := context.WithTimeout(t.Context(), time.Minute)
+		defer hangUp()
+		answered := make(chan error, 2)
+		for range 2 {
+			request, err := http.NewRequestWithContext(ctx, "GET", s.Server.ClientURL+"/debug/pprof/profile?seconds=600", nil)
+			Must(t, err)
+			go func() { answered <- only(http.DefaultClient.Do(request)) }()
+		}
+		Must(t, <-answered)
+		page(t, s, "GET", "/debug/pprof/profile?seconds=1", "")
+		hangUp()
+		Eventually(t, ReadyLimit, "a profile after the other client hung up", func() error {
+			if code, _, text := ask(t, s, "GET", "/debug/pprof/profile?seconds=1", ""); code != http.StatusOK {
+				return Wanted("%d %s", code, text)
+			}
+			return nil
+		})
+	})
+}
