@@ -56,6 +56,8 @@ pub(crate) fn suite(name: &str) -> Command {
         ("QUORATE_CTL", bin.join("etcdctl")),
         ("PEER_BIN", bin.join("etcd-peer")),
         ("PEER_CTL", bin.join("etcdctl-peer")),
+        ("NEXT_ETCD", bin.join("etcd-next")),
+        ("PEER_BBOLT", bin.join("bbolt-peer")),
         ("OLD_CTL", bin.join("etcdctl-old")),
         ("OLD_ETCD", bin.join("etcd-old")),
         ("QUORATE_UTL", bin.join("etcdutl")),
@@ -79,6 +81,8 @@ pub(crate) fn build(server: &Path) -> Result<()> {
     go(&["build", "-o", &output("etcd-peer"), "./peer/etcd"])?;
     go(&["build", "-o", &output("etcdctl-peer"), "./peer/etcdctl"])?;
     go(&["build", "-o", &output("etcdutl-peer"), "go.etcd.io/etcd/etcdutl/v3"])?;
+    go(&["build", "-C", "peer/next", "-o", &output("etcd-next"), "go.etcd.io/etcd/server/v3"])?;
+    go(&["build", "-C", "peer/next", "-o", &output("bbolt-peer"), "go.etcd.io/bbolt/cmd/bbolt"])?;
     go(&["vet", "-composites=false", "./..."])?;
     for suite in SUITES {
         let program = output(&format!("{suite}.test"));

@@ -30,8 +30,8 @@ pub struct Imported {
     pub replayed: u64,
     /// Those among them that the log did not know to be committed; they may have been acknowledged.
     pub uncommitted: u64,
-    /// Whether the tree of the v2 API came, too; if not, a part of what made it is missing.
-    pub has_v2: bool,
+    /// Whether keys of the v2 API may be lost, because a snapshot or a part of the log is missing.
+    pub lacks_v2: bool,
 }
 
 /// The newest snapshot of the v2 tree that is whole and that the data file goes beyond: the log holds what follows it.
@@ -103,7 +103,8 @@ pub fn import(
     let uncommitted = uncommitted(&tail, &content);
     let v2_steps = tail.v2_steps.map(|steps| steps.into_iter().map(|(_, step)| step));
     let v2 = v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, now_ns()));
-    let has_v2 = v2.is_some();
+    // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
+    let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
     let mut records = 0;
     let replayed = tail.entries.len() as u64;
     let built = build(folders, cluster, |seed| {
@@ -117,7 +118,7 @@ pub fn import(
         let replayed = entries.map(|entry| Replayed { index: entry.index, term: entry.term, batch: entry.batch });
         Ok((checkpoint, Plan { on_top: replay(replayed.collect()), position: None, revision_bump }))
     })?;
-    Ok(Imported { built, records, replayed, uncommitted, has_v2 })
+    Ok(Imported { built, records, replayed, uncommitted, lacks_v2 })
 }
 
 fn now_ns() -> i64 {

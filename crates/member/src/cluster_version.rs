@@ -92,7 +92,7 @@ async fn wanted_version(backend: &Backend, transport: &Transport) -> Option<Mino
     let target = MinorVersion::parse(&backend.reader().downgrade_target());
     let is_settled = match target {
         Some(target) => target == cluster,
-        None => MinorVersion::parse(version::STORAGE) == Some(cluster),
+        None => MinorVersion::parse(version::reported()) == Some(cluster),
     };
     if is_settled {
         return None;
@@ -116,7 +116,7 @@ async fn member_versions(backend: &Backend, transport: &Transport) -> Option<Vec
     let mut versions = Vec::new();
     for member in backend.reader().members() {
         versions.push(match member.id == own_id {
-            true => MinorVersion::parse(version::ETCD)?,
+            true => MinorVersion::parse(version::reported())?,
             false => ask_version(&member, transport).await?,
         });
     }

@@ -18,7 +18,7 @@ pub fn version_text(cluster_version: &str) -> String {
     // Written by hand: the order of the fields is part of the answer.
     format!(
         "{{\"etcdserver\":{},\"etcdcluster\":{},\"storage\":{}}}",
-        json!(version::ETCD),
+        json!(version::reported()),
         json!(decided),
         json!(version::storage(cluster_version))
     )

@@ -1,10 +1,26 @@
 //! The versions that the server reports.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 /// The etcd release that this server equals, on every surface that etcd has.
 pub const ETCD: &str = "3.7.4";
+/// The release after it. It has the same API and data, so a member differs only in the version that it reports.
+const ETCD_NEXT: &str = "3.8.0";
 
-/// The version of the stored data, as etcd numbers it.
+/// The version with which a cluster begins: every member speaks it.
 pub const STORAGE: &str = "3.7.0";
+
+static REPORTS_NEXT: AtomicBool = AtomicBool::new(false);
+
+/// Lets this process report etcd 3.8. Call it before anything is served.
+pub fn report_next() {
+    REPORTS_NEXT.store(true, Relaxed);
+}
+
+/// The etcd release that this member reports to clients and peers.
+pub fn reported() -> &'static str {
+    if REPORTS_NEXT.load(Relaxed) { ETCD_NEXT } else { ETCD }
+}
 
 /// Quorate's own.
 pub const QUORATE: &str = env!("CARGO_PKG_VERSION");

@@ -103,6 +103,9 @@ pub fn run(config: Config, greeting: Greeting) -> i32 {
 }
 
 fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
+    if config.operability.reports_next_release {
+        quorate_net::version::report_next();
+    }
     log_settings(&config);
     if config.operability.profiling_pages {
         crate::http::profiles::enable();
@@ -149,7 +152,7 @@ fn log_settings(config: &Config) {
     let urls = |list: &[Address]| list.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
     tracing::info!(
         "quorate-version" = quorate_net::version::QUORATE,
-        "etcd-version" = quorate_net::version::ETCD,
+        "etcd-version" = quorate_net::version::reported(),
         name = config.name.as_str(),
         "data-dir" = config.data_dir.display().to_string(),
         "wal-dir" = config.wal_dir.as_deref().map(|folder| folder.display().to_string()).unwrap_or_default(),

@@ -8,6 +8,7 @@ use anyhow::{anyhow, bail, ensure};
 use quorate_member::peer::{ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, VERSION_HEADER, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
+use quorate_store::downgrade::MinorVersion;
 use quorate_text::urls::{Address, parse as parse_url};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(10);
 /// How long it may take when the answer is only a precaution, as in etcd.
 const LOOK_PATIENCE: Duration = Duration::from_secs(1);
 /// The oldest cluster version that this release joins.
-const CLUSTER_VERSION_MIN: (u64, u64) = (3, 0);
+const CLUSTER_VERSION_MIN: MinorVersion = MinorVersion { major: 3, minor: 0 };
 
 /// A cluster, as one of its members tells.
 #[derive(Clone, Debug, PartialEq)]
@@ -292,8 +293,8 @@ async fn is_compatible(urls: &[String], dialer: &TlsDialer) -> bool {
         let Ok(fetched) = fetch(&address, "/version", dialer, JOIN_PATIENCE).await else { continue };
         let Ok(versions) = serde_json::from_slice::<serde_json::Value>(&fetched.body) else { continue };
         let Some(text) = versions.get("etcdcluster").and_then(|text| text.as_str()) else { continue };
-        let Some(version) = major_minor(text) else { continue };
-        if version < CLUSTER_VERSION_MIN || Some(version) > major_minor(quorate_net::version::STORAGE) {
+        let Some(version) = MinorVersion::parse(text) else { continue };
+        if version < CLUSTER_VERSION_MIN || Some(version) > MinorVersion::parse(quorate_net::version::reported()) {
             tracing::warn!(
                 "remote-peer-url" = url.as_str(),
                 "remote-member-cluster-version" = text,
@@ -304,11 +305,6 @@ async fn is_compatible(urls: &[String], dialer: &TlsDialer) -> bool {
         is_compatible = true;
     }
     is_compatible
-}
-
-fn major_minor(version: &str) -> Option<(u64, u64)> {
-    let mut parts = version.split('.').map(|part| part.parse().ok());
-    Some((parts.next()??, parts.next()??))
 }
 
 #[cfg(test)]
@@ -339,7 +335,7 @@ mod tests {
 
     #[test]
     fn versions_are_compared_as_numbers() {
-        assert_eq!(major_minor("3.10.0"), Some((3, 10)));
-        assert_eq!(major_minor("not_decided"), None);
+        assert_eq!(MinorVersion::parse("3.10.0"), Some(MinorVersion { major: 3, minor: 10 }));
+        assert_eq!(MinorVersion::parse("not_decided"), None);
     }
 }

@@ -55,11 +55,12 @@ fn is_identifier(text: &str) -> bool {
 }
 
 /// What a cluster's version is to become; `None`: it stays. A downgrade goes one step below the cluster's version and all
-/// members'; without one the version follows the lowest member's.
+/// members'; without one the version follows the lowest member's. Unlike etcd's it also follows downwards, because
+/// our files are the same at every version.
 pub fn next_version(cluster: MinorVersion, target: Option<MinorVersion>, lowest: MinorVersion) -> Option<MinorVersion> {
     match target {
         Some(target) => (target == cluster.lower() && target == lowest.lower()).then_some(target),
-        None => (cluster.major == lowest.major && cluster < lowest).then_some(lowest),
+        None => (cluster.major == lowest.major && cluster != lowest).then_some(lowest),
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
         assert_eq!(decided("3.7", Some("3.5"), "3.7.4"), None, "two steps");
         assert_eq!(decided("3.6", None, "3.7.4").as_deref(), Some("3.7.0"));
         assert_eq!(decided("3.7", None, "3.7.4"), None);
-        assert_eq!(decided("3.7", None, "3.6.3"), None, "never down without a downgrade");
+        assert_eq!(decided("3.8", None, "3.7.4").as_deref(), Some("3.7.0"), "a member went back");
         assert_eq!(decided("3.7", None, "4.0.0"), None, "another major version");
     }
 

@@ -33,7 +33,7 @@ func profileNames(t *testing.T, url, kind, function string) {
 
 // codeOf is a part of the names of a server's functions.
 func codeOf(t *testing.T, binary string) string {
-	if binary == Programs(t).Server && OursIsQuorate(t) {
+	if IsQuorate(t, binary) {
 		return "quorate_"
 	}
 	return "go.etcd.io/"

@@ -34,10 +34,12 @@ type Binaries struct {
 	OldControl  string // etcdctl 3.4, as distributions ship it
 	Utility     string // our etcdutl
 	PeerUtility string // real etcdutl 3.7.4
+	Next        string // real etcd 3.8
+	PeerBolt    string // bbolt's command line, which etcdutl 3.8 has as a subcommand
 }
 
 // Programs finds the binaries: from the environment (QUORATE_BIN, PEER_BIN, QUORATE_CTL, PEER_CTL, OLD_CTL,
-// QUORATE_UTL, PEER_UTL),
+// QUORATE_UTL, PEER_UTL, NEXT_ETCD, PEER_BBOLT),
 // else where `cargo xtask test` puts them.
 func Programs(t testing.TB) Binaries {
 	t.Helper()
@@ -49,6 +51,8 @@ func Programs(t testing.TB) Binaries {
 		OldControl:  program(t, "OLD_CTL", "etcdctl-old"),
 		Utility:     program(t, "QUORATE_UTL", "etcdutl"),
 		PeerUtility: program(t, "PEER_UTL", "etcdutl-peer"),
+		Next:        program(t, "NEXT_ETCD", "etcd-next"),
+		PeerBolt:    program(t, "PEER_BBOLT", "bbolt-peer"),
 	}
 }
 

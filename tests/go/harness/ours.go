@@ -24,7 +24,7 @@ func OursIsQuorate(t testing.TB) bool {
 // ownFlags has clients served as on a machine with many processors in half of the tests. Their names say in which, so that a run
 // repeats.
 func ownFlags(t testing.TB, binary string) []string {
-	if binary != Programs(t).Server || !OursIsQuorate(t) || crc32.ChecksumIEEE([]byte(t.Name()))%2 == 0 {
+	if !IsQuorate(t, binary) || crc32.ChecksumIEEE([]byte(t.Name()))%2 == 0 {
 		return nil
 	}
 	return []string{"--quorate-client-threads=3"}
@@ -35,4 +35,9 @@ func OnBoth(t *testing.T, test func(t *testing.T, binary string)) {
 	t.Helper()
 	t.Run("etcd", func(t *testing.T) { test(t, Programs(t).Peer) })
 	t.Run("ours", func(t *testing.T) { test(t, Programs(t).Server) })
+}
+
+// IsQuorate tells whether a server's binary is Quorate's.
+func IsQuorate(t testing.TB, binary string) bool {
+	return binary == Programs(t).Server && OursIsQuorate(t)
 }

@@ -9,8 +9,8 @@ use super::log;
 use quorate_folder::layout::Folders;
 use quorate_text::flags::Values;
 
-/// The release whose data ours is.
-const STORAGE_VERSION: (u64, u64) = (3, 7);
+/// The releases that a member can report. Its data is the same for both.
+const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];
 
 /// What a folder turned out to be.
 enum Found {
@@ -66,9 +66,9 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
     if (major, minor) < (3, 5) {
         return Err(Failure::arguments(format!("target version \"{major}.{minor}\" not supported. Minimal \"3.5\"")));
     }
-    let is_newest = (major, minor) == STORAGE_VERSION;
+    let is_newest = STORAGE_VERSIONS.contains(&(major, minor));
     match look(values) {
-        Found::Ours | Found::Etcds if (major, minor) > STORAGE_VERSION => {
+        Found::Ours | Found::Etcds if (major, minor) > STORAGE_VERSIONS[1] => {
             Err(Failure::new(format!("cannot create migration plan: version \"{major}.{minor}.0\" is not supported")))
         }
         Found::Ours if is_newest => {

@@ -33,7 +33,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     if let Some(text) = checkpoint.v2.as_ref().and_then(v2_text) {
         println!("{text}");
     }
-    if !imported.has_v2 {
+    if imported.lacks_v2 {
         println!(
             "Left out: the keys of the v2 API, if there were any. Their newest snapshot (member/snap/*.snap) or files of the \
              log behind it are missing or broken."

@@ -161,7 +161,7 @@ pub(super) static ROOT: Command<Action> = Command {
                 flags: &IMPORT_FLAGS,
                 ..Command::leaf(
                     "import <etcd data dir> --data-dir {output dir} [options]",
-                    "Makes a data directory of the one of a stopped etcd (3.4 to 3.7)",
+                    "Makes a data directory of the one of a stopped etcd (3.4 to 3.8)",
                     run(import::import),
                 )
             },

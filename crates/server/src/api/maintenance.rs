@@ -108,7 +108,7 @@ pub(super) fn status(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes
     errors.extend(reader.alarms().iter().map(alarm_text));
     Ok(framed(&StatusResponse {
         header: Some(surface.header(stats.revision)),
-        version: version::ETCD.to_owned(),
+        version: version::reported().to_owned(),
         db_size: shown_size(stats.disk_bytes) as i64,
         leader: node.leader,
         raft_index: surface.backend.commit_index(),

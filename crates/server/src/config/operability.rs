@@ -48,6 +48,8 @@ pub struct Operability {
     pub bootstrap_defrag_megabytes: u64,
     /// `--downgrade-check-time`; 0: a downgrade never ends by itself.
     pub downgrade_check: Duration,
+    /// `--quorate-etcd-version=3.8`.
+    pub reports_next_release: bool,
 }
 
 /// The form of `--log-rotation-config-json`.
@@ -106,6 +108,7 @@ pub(super) fn resolve(given: &Lookup<'_>, notes: &mut Vec<Note>) -> Result<Opera
         snapshot_catchup_entries: given.unsigned("snapshot-catchup-entries"),
         bootstrap_defrag_megabytes: given.unsigned("bootstrap-defrag-threshold-megabytes"),
         downgrade_check: given.duration("downgrade-check-time"),
+        reports_next_release: given.text("quorate-etcd-version") == "3.8",
     })
 }
 

@@ -234,6 +234,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "compact-hash-check-time", Kind::Duration, "1m0s", Support::Served, "With --feature-gates=CompactHashCheck=true the longest interval of comparing the members' data."),
     flag(Section::Features, "quorate-digest-interval", Kind::Duration, "10s", Support::Served, "Interval at which the members compare digests of their data, while it changes; 0: never."),
     flag(Section::Features, "quorate-scrub-rate", Kind::Uint, "8", Support::Served, "Megabytes of stored data that are read and verified per second in the background; 0: none."),
+    flag(Section::Features, "quorate-etcd-version", Kind::Choice(&["3.7", "3.8"]), "3.7", Support::Served, "The etcd release that this member reports. The cluster version follows the lowest member."),
     flag(Section::Features, "quorate-sticky-nospace", Kind::Bool, "false", Support::Served, "Whether the NOSPACE alarm stays until somebody disarms it, as in etcd."),
     flag(Section::Features, "compaction-batch-limit", Kind::Int, "1000", Support::WithoutEffect, "Revisions that etcd removes in one step of compaction."),
     flag(Section::Features, "peer-skip-client-san-verification", Kind::Bool, "false", Support::Served, "Whether members' certificates may come from addresses that their alternative names do not lead to."),

@@ -68,7 +68,7 @@ pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {
         Kind::Gauge,
         "etcd_server_version",
         "Which version is running. 1 for 'server_version' label with current version.",
-        [(label("server_version", version::ETCD), 1u64)],
+        [(label("server_version", version::reported()), 1u64)],
     );
     out.labelled(
         Kind::Gauge,
