@@ -58,8 +58,8 @@ fn files_with_suffix(folder: &Path, suffix: &str) -> anyhow::Result<Vec<String>>
     Ok(names)
 }
 
-/// etcd locks its data file while it runs.
-fn ensure_stopped(file: &Path) -> anyhow::Result<()> {
+/// Refuses the data file of a running etcd, which holds a lock on it.
+pub fn ensure_stopped(file: &Path) -> anyhow::Result<()> {
     let opened = File::open(file).with_context(|| format!("open {}", file.display()))?;
     match opened.try_lock_shared() {
         Err(TryLockError::WouldBlock) => bail!("a running etcd uses {}: stop it first", file.display()),

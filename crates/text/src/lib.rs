@@ -20,5 +20,5 @@ pub use duration::{duration_text, parse_duration, parse_nanoseconds};
 pub use list::parse_list;
 pub use moment::Moment;
 pub use number::{count, counted, lease_text, parse_bool, parse_int, parse_uint, size_text};
-pub use quote::{backquote, quote, unquote_prefix};
+pub use quote::{backquote, hex, is_printable, quote, unquote_prefix};
 pub use rfc3339::parse_time;

@@ -32,7 +32,6 @@ fn quote_character(character: char, quoted: &mut String) {
         '\t' => quoted.push_str("\\t"),
         '\x0b' => quoted.push_str("\\v"),
         '\0'..' ' | '\x7f' => quoted.push_str(&format!("\\x{:02x}", u32::from(character))),
-        ' '..='~' => quoted.push(character),
         printable if is_printable(printable) => quoted.push(printable),
         other if u32::from(other) < 0x10000 => quoted.push_str(&format!("\\u{:04x}", u32::from(other))),
         other => quoted.push_str(&format!("\\U{:08x}", u32::from(other))),
@@ -40,7 +39,10 @@ fn quote_character(character: char, quoted: &mut String) {
 }
 
 /// Whether Go would print the character as it is.
-fn is_printable(character: char) -> bool {
+pub fn is_printable(character: char) -> bool {
+    if character.is_ascii() {
+        return !character.is_ascii_control();
+    }
     // A combining mark is escaped at the start of a string only, hence the letter before it.
     let mut pair = String::from("a");
     pair.push(character);
@@ -108,6 +110,10 @@ fn digits(text: &str, length: usize, base: u32) -> Option<u32> {
     digits.chars().all(|digit| digit.is_digit(base)).then(|| u32::from_str_radix(digits, base).ok())?
 }
 
+/// Go's `%x` of a byte string.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,14 +4,11 @@
 //! keys in strictly rising order, so it ends; memory is bounded by the depth of a tree, the largest page
 //! ([`LARGE_PAGE_BYTES_MAX`]) and one bit per page of the file.
 
-use super::page::{
-    BUCKET_BYTES, COUNT_ELSEWHERE, ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, HEAD_BYTES,
-    Head, META_BYTES, Meta, NO_FREELIST, u32_at, u64_at,
-};
+use super::items::{FileError, Item, Page, PageKind, corrupt};
+use super::page::{BUCKET_BYTES, FLAG_LEAF, HEAD_BYTES, Head, META_BYTES, Meta, NO_FREELIST};
+use super::usage::Usage;
 use quorate_store::disk::DiskFile;
-use std::ops::Range;
 use std::sync::Arc;
-use thiserror::Error;
 
 /// A page, what overflows included, at most; a longer value is refused, bytes.
 pub(super) const LARGE_PAGE_BYTES_MAX: u64 = 1 << 30;
@@ -21,29 +18,6 @@ const DEPTH_MAX: usize = 64;
 const BUCKETS_MAX: usize = 1024;
 /// Sizes of pages that are looked for when the first meta page is broken, bytes.
 const PAGE_BYTES_KNOWN: std::ops::RangeInclusive<u32> = 512..=64 << 10;
-
-/// Why a file can't be read.
-#[derive(Debug, Error)]
-pub enum FileError {
-    /// The operating system refused.
-    #[error("{0}")]
-    Io(#[from] std::io::Error),
-    /// Not a file of this kind at all: neither meta page is valid.
-    #[error("invalid database")]
-    NotADatabase,
-    /// It is broken.
-    #[error("page {page}: {what}")]
-    Corrupt {
-        /// Where.
-        page: u64,
-        /// What was found.
-        what: String,
-    },
-}
-
-fn corrupt<T>(page: u64, what: impl Into<String>) -> Result<T, FileError> {
-    Err(FileError::Corrupt { page, what: what.into() })
-}
 
 /// A bucket found in a file.
 #[derive(Clone, Debug)]
@@ -128,13 +102,29 @@ impl Reader {
         self.meta.pages * self.page_bytes
     }
 
-    /// Reads a page with what overflows of it.
-    fn page(&self, id: u64, visited: &mut Visited) -> Result<Vec<u8>, FileError> {
-        if id < 2 || id >= self.meta.pages {
+    /// The size of a page, bytes.
+    pub fn page_bytes(&self) -> u64 {
+        self.page_bytes
+    }
+
+    /// The number of places for pages in the database.
+    pub fn pages(&self) -> u64 {
+        self.meta.pages
+    }
+
+    /// The bytes at one place of the file, whatever they are.
+    pub fn raw_page(&self, id: u64) -> Result<Vec<u8>, FileError> {
+        if id >= self.meta.pages {
             return corrupt(id, format!("out of bounds: {}", self.meta.pages));
         }
         let mut bytes = vec![0; self.page_bytes as usize];
         self.fill(id, &mut bytes, 0)?;
+        Ok(bytes)
+    }
+
+    /// Reads a page with its overflow.
+    pub fn page(&self, id: u64) -> Result<Page, FileError> {
+        let mut bytes = self.raw_page(id)?;
         let head = Head::read(&bytes).expect("a page is longer than its head");
         if head.id != id {
             return corrupt(id, format!("the page says that it is page {}", head.id));
@@ -143,15 +133,22 @@ impl Reader {
         if places > self.meta.pages - id || places * self.page_bytes > LARGE_PAGE_BYTES_MAX {
             return corrupt(id, format!("{} further pages, which is too many", head.overflow));
         }
-        for place in id..id + places {
-            if !visited.visit(place) {
-                return corrupt(place, "multiple references");
-            }
-        }
         let first = bytes.len();
         bytes.resize((places * self.page_bytes) as usize, 0);
         self.fill(id, &mut bytes[first..], first as u64)?;
-        Ok(bytes)
+        Ok(Page { head, bytes })
+    }
+
+    /// Reads a page that another one refers to, which only one may do.
+    fn visit(&self, id: u64, visited: &mut Visited) -> Result<Page, FileError> {
+        if id < 2 {
+            return corrupt(id, format!("out of bounds: {}", self.meta.pages));
+        }
+        let page = self.page(id)?;
+        match (id..=id + page.overflow()).find(|&place| !visited.visit(place)) {
+            Some(place) => corrupt(place, "multiple references"),
+            None => Ok(page),
+        }
     }
 
     fn fill(&self, id: u64, target: &mut [u8], skipped: u64) -> Result<(), FileError> {
@@ -174,15 +171,8 @@ impl Reader {
     fn buckets_with(&self, visited: &mut Visited) -> Result<Vec<Bucket>, FileError> {
         let mut buckets = Vec::new();
         let mut walk = Walk::begin(self, &BucketRoot::Page(self.meta.root), std::mem::take(visited))?;
-        while let Some(element) = walk.next()? {
-            let page = walk.page_id();
-            if element.flags & ELEMENT_IS_BUCKET == 0 {
-                return corrupt(page, "a pair outside of a bucket");
-            }
-            let (name, value) = walk.pair(&element);
-            let Some(root) = u64_at(value, 0).filter(|_| value.len() >= BUCKET_BYTES) else {
-                return corrupt(page, "a bucket without its head");
-            };
+        while let Some(Element { page, key: name, item }) = walk.next()? {
+            let Item::Bucket { root, value, .. } = item else { return corrupt(page, "a pair outside of a bucket") };
             let root = match root {
                 0 => BucketRoot::Inline(Arc::new(value[BUCKET_BYTES..].to_vec())),
                 page => BucketRoot::Page(page),
@@ -206,35 +196,48 @@ impl Reader {
         Ok(Pairs { walk: Walk::begin(self, &bucket.root, Visited::new(self.meta.pages))? })
     }
 
+    /// Adds the pages and pairs of a bucket to `usage`.
+    pub fn measure(&self, bucket: &Bucket, usage: &mut Usage) -> Result<(), FileError> {
+        let mut walk = Walk::begin(self, &bucket.root, Visited::new(self.meta.pages))?;
+        usage.count(&walk.levels[0].page, 1)?;
+        walk.usage = Some(usage);
+        walk.finish().map(drop)
+    }
+
+    /// The pages of all buckets and of the freelist itself.
+    fn reachable(&self) -> Result<Visited, FileError> {
+        let mut visited = Visited::new(self.meta.pages);
+        for bucket in self.buckets_with(&mut visited)? {
+            visited = Walk::begin(self, &bucket.root, visited)?.finish()?;
+        }
+        if self.meta.freelist != NO_FREELIST {
+            self.visit(self.meta.freelist, &mut visited)?;
+        }
+        Ok(visited)
+    }
+
+    /// A test for unused pages. It walks the file, because etcd stores no freelist.
+    pub fn unused(&self) -> Result<impl Fn(u64) -> bool, FileError> {
+        let reachable = self.reachable()?;
+        Ok(move |id| (2..self.meta.pages).contains(&id) && !reachable.is_visited(id))
+    }
+
+    /// Checks only the tree below one page.
+    pub fn check_below(&self, id: u64) -> Result<(), FileError> {
+        if id == self.meta.root {
+            return self.reachable().map(drop);
+        }
+        Walk::begin(self, &BucketRoot::Page(id), Visited::new(self.meta.pages))?.finish().map(drop)
+    }
+
     /// Walks all buckets and the freelist: every page is part of one thing only, in bounds, of a known kind, its keys in
     /// order. What is wrong, if anything is.
     pub fn check(&self) -> Result<(), FileError> {
-        let mut visited = Visited::new(self.meta.pages);
-        let buckets = self.buckets_with(&mut visited)?;
-        for bucket in &buckets {
-            let mut walk = Walk::begin(self, &bucket.root, visited)?;
-            while walk.next()?.is_some() {}
-            visited = walk.visited;
-        }
+        let mut visited = self.reachable()?;
         if self.meta.freelist == NO_FREELIST {
             return Ok(());
         }
-        let id = self.meta.freelist;
-        let bytes = self.page(id, &mut visited)?;
-        let head = Head::read(&bytes).expect("a page is longer than its head");
-        if head.flags != FLAG_FREELIST {
-            return corrupt(id, format!("flags {:x}, expected a freelist", head.flags));
-        }
-        let (count, start) = match head.count {
-            COUNT_ELSEWHERE => (u64_at(&bytes, HEAD_BYTES).unwrap_or_default(), HEAD_BYTES + 8),
-            count => (count.into(), HEAD_BYTES),
-        };
-        let free = bytes.get(start..).unwrap_or_default();
-        if count > (free.len() / 8) as u64 {
-            return corrupt(id, format!("{count} free pages, which the freelist has no room for"));
-        }
-        for chunk in free.chunks_exact(8).take(count as usize) {
-            let page = u64_at(chunk, 0).unwrap_or_default();
+        for page in self.page(self.meta.freelist)?.free_pages()? {
             if page < 2 || page >= self.meta.pages {
                 return corrupt(page, "free, and out of bounds");
             }
@@ -262,28 +265,26 @@ impl Pairs<'_> {
     /// The next pair; `None` at the end.
     #[expect(clippy::should_implement_trait, reason = "pairs are borrowed from the page at hand")]
     pub fn next(&mut self) -> Result<Option<Pair<'_>>, FileError> {
-        let Some(element) = self.walk.next()? else { return Ok(None) };
-        if element.flags & ELEMENT_IS_BUCKET != 0 {
-            return corrupt(self.walk.page_id(), "a bucket within a bucket");
+        match self.walk.next()? {
+            None => Ok(None),
+            Some(Element { key, item: Item::Value(value), .. }) => Ok(Some((key, value))),
+            Some(Element { page, .. }) => corrupt(page, "a bucket within a bucket"),
         }
-        Ok(Some(self.walk.pair(&element)))
     }
+}
+
+/// An item of a leaf, and the number of that leaf (0: an inline one).
+struct Element<'a> {
+    page: u64,
+    key: &'a [u8],
+    item: Item<'a>,
 }
 
 /// A page on the way down.
 struct Level {
-    id: u64,
-    bytes: Vec<u8>,
-    head: Head,
+    page: Page,
     /// The next element.
     next: usize,
-}
-
-/// An element of a leaf page; the ranges lie within the page.
-struct Element {
-    flags: u32,
-    key: Range<usize>,
-    value: Range<usize>,
 }
 
 /// A walk over the leaves of one tree.
@@ -292,16 +293,12 @@ struct Walk<'a> {
     levels: Vec<Level>,
     visited: Visited,
     last_key: Option<Vec<u8>>,
-}
-
-fn range_within(bytes: &[u8], start: usize, length: usize) -> Option<Range<usize>> {
-    let end = start.checked_add(length)?;
-    (end <= bytes.len()).then_some(start..end)
+    usage: Option<&'a mut Usage>,
 }
 
 impl<'a> Walk<'a> {
     fn begin(reader: &'a Reader, root: &BucketRoot, visited: Visited) -> Result<Self, FileError> {
-        let mut walk = Self { reader, levels: Vec::new(), visited, last_key: None };
+        let mut walk = Self { reader, levels: Vec::new(), visited, last_key: None, usage: None };
         match root {
             BucketRoot::Page(id) => walk.descend(*id)?,
             BucketRoot::Inline(bytes) => {
@@ -309,7 +306,7 @@ impl<'a> Walk<'a> {
                 if head.flags != FLAG_LEAF {
                     return corrupt(0, format!("flags {:x} in an inline bucket", head.flags));
                 }
-                walk.levels.push(Level { id: 0, bytes: bytes.to_vec(), head, next: 0 });
+                walk.levels.push(Level { page: Page { head: Head { id: 0, ..head }, bytes: bytes.to_vec() }, next: 0 });
             }
         }
         Ok(walk)
@@ -319,71 +316,40 @@ impl<'a> Walk<'a> {
         if self.levels.len() == DEPTH_MAX {
             return corrupt(id, format!("a tree of more than {DEPTH_MAX} levels"));
         }
-        let bytes = self.reader.page(id, &mut self.visited)?;
-        let head = Head::read(&bytes).expect("a page is longer than its head");
-        if !matches!(head.flags, FLAG_BRANCH | FLAG_LEAF) || (head.flags == FLAG_BRANCH && head.count == 0) {
-            return corrupt(
-                id,
-                format!("flags {:x} and {} elements, expected a branch or leaf", head.flags, head.count),
-            );
+        let page = self.reader.visit(id, &mut self.visited)?;
+        if !matches!((page.kind(), page.count()), (PageKind::Branch, 1..) | (PageKind::Leaf, _)) {
+            let Head { flags, count, .. } = page.head;
+            return corrupt(id, format!("flags {flags:x} and {count} elements, expected a branch or leaf"));
         }
-        self.levels.push(Level { id, bytes, head, next: 0 });
+        if let Some(usage) = &mut self.usage {
+            usage.count(&page, self.levels.len() + 1)?;
+        }
+        self.levels.push(Level { page, next: 0 });
         Ok(())
     }
 
-    /// The page of the newest element; 0: an inline one.
-    fn page_id(&self) -> u64 {
-        self.levels.last().map_or(0, |level| level.id)
+    /// Walks to the end.
+    fn finish(mut self) -> Result<Visited, FileError> {
+        while self.next()?.is_some() {}
+        Ok(self.visited)
     }
 
-    fn pair(&self, element: &Element) -> (&[u8], &[u8]) {
-        let bytes = &self.levels.last().expect("the element's page is on the way").bytes;
-        (&bytes[element.key.clone()], &bytes[element.value.clone()])
-    }
-
-    fn next(&mut self) -> Result<Option<Element>, FileError> {
-        loop {
-            let Some(level) = self.levels.last_mut() else { return Ok(None) };
-            if level.next == usize::from(level.head.count) {
-                // The last page stays, so that an element's page is always there.
-                if self.levels.len() == 1 {
-                    return Ok(None);
-                }
+    fn next(&mut self) -> Result<Option<Element<'_>>, FileError> {
+        while let Some(Level { page, next }) = self.levels.last_mut() {
+            if *next == page.count() {
                 self.levels.pop();
                 continue;
             }
-            let at = HEAD_BYTES + level.next * ELEMENT_BYTES;
-            level.next += 1;
-            let (id, bytes) = (level.id, &level.bytes);
-            let number = |offset: usize| u32_at(bytes, at + offset).map(|number| number as usize);
-            if level.head.flags == FLAG_BRANCH {
-                let (Some(place), Some(key_bytes), Some(child)) = (number(0), number(4), u64_at(bytes, at + 8)) else {
-                    return corrupt(id, "an element beyond the page");
-                };
-                if range_within(bytes, at + place, key_bytes).is_none() {
-                    return corrupt(id, "a key beyond the page");
-                }
-                self.descend(child)?;
-                continue;
-            }
-            let (Some(flags), Some(place), Some(key_bytes), Some(value_bytes)) =
-                (u32_at(bytes, at), number(4), number(8), number(12))
-            else {
-                return corrupt(id, "an element beyond the page");
-            };
-            let key = range_within(bytes, at + place, key_bytes);
-            let value = range_within(bytes, at + place + key_bytes, value_bytes);
-            let (Some(key), Some(value)) = (key, value) else { return corrupt(id, "a pair beyond the page") };
-            let key_here = &bytes[key.clone()];
-            match &mut self.last_key {
-                Some(last) if key_here <= &last[..] => return corrupt(id, "keys out of order"),
-                Some(last) => {
-                    last.clear();
-                    last.extend_from_slice(key_here);
-                }
-                none => *none = Some(key_here.to_vec()),
-            }
-            return Ok(Some(Element { flags, key, value }));
+            *next += 1;
+            let (_, Item::Child(child)) = page.item(*next - 1)? else { break };
+            self.descend(child)?;
         }
+        let Some(Level { page, next }) = self.levels.last() else { return Ok(None) };
+        let (key, item) = page.item(next - 1)?;
+        if self.last_key.as_deref().is_some_and(|last| key <= last) {
+            return corrupt(page.head.id, "keys out of order");
+        }
+        key.clone_into(self.last_key.get_or_insert_default());
+        Ok(Some(Element { page: page.head.id, key, item }))
     }
 }

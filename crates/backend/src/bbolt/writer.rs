@@ -62,10 +62,10 @@ impl Measure {
     }
 
     /// The bucket at hand is complete.
-    pub fn end_bucket(&mut self, name: &str) {
+    pub fn end_bucket(&mut self, name: impl AsRef<[u8]>) {
         let root = std::mem::take(&mut self.tree).finish_bucket(&mut self.next_page, &mut Pages::Counted);
         let value = bucket_value(&root);
-        self.buckets.push(name.as_bytes(), Value::Length(value.len()), &mut self.next_page, &mut Pages::Counted);
+        self.buckets.push(name.as_ref(), Value::Length(value.len()), &mut self.next_page, &mut Pages::Counted);
     }
 
     /// All buckets are complete.
@@ -91,22 +91,22 @@ enum Step {
 }
 
 /// Gives the file piece by piece.
-pub struct Writer<P> {
+pub struct Writer<P, Name = &'static str> {
     layout: Layout,
     next_page: u64,
     step: Step,
     /// Those to come.
-    sources: std::vec::IntoIter<(&'static str, P)>,
-    current: Option<(&'static str, P)>,
+    sources: std::vec::IntoIter<(Name, P)>,
+    current: Option<(Name, P)>,
     tree: Tree,
     buckets: Tree,
     out: Vec<u8>,
 }
 
-impl<P: BucketPairs> Writer<P> {
+impl<P: BucketPairs, Name: AsRef<[u8]>> Writer<P, Name> {
     /// The file of `layout`, which was measured over the same pairs. Buckets in the order of their names.
-    pub fn new(layout: Layout, buckets: Vec<(&'static str, P)>) -> Self {
-        assert!(buckets.is_sorted_by_key(|(name, _)| *name), "buckets come in the order of their names");
+    pub fn new(layout: Layout, buckets: Vec<(Name, P)>) -> Self {
+        assert!(buckets.is_sorted_by_key(|(name, _)| name.as_ref()), "buckets come in the order of their names");
         Self {
             layout,
             next_page: FIRST_PAGE,
@@ -168,7 +168,7 @@ impl<P: BucketPairs> Writer<P> {
         } else {
             let root = std::mem::take(&mut self.tree).finish_bucket(&mut self.next_page, &mut pages);
             let value = bucket_value(&root);
-            self.buckets.push(name.as_bytes(), Value::Bucket(&value), &mut self.next_page, &mut pages);
+            self.buckets.push(name.as_ref(), Value::Bucket(&value), &mut self.next_page, &mut pages);
             self.current = None;
         }
         Ok(())

@@ -5,6 +5,7 @@
 //! `quorate_backend`). The invariant: a command that is listed works, and one that changes something says what.
 
 mod backup;
+mod bbolt;
 mod check;
 mod entry;
 mod etcd_only;

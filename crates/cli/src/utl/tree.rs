@@ -3,7 +3,7 @@
 //! Not here: what they do. The invariant: names and texts of commands that etcdutl has are etcdutl's.
 
 use super::failure::Failure;
-use super::{check, etcd_only, hash, import, recover, snapshot};
+use super::{bbolt, check, etcd_only, hash, import, recover, snapshot};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
@@ -122,6 +122,10 @@ pub(super) static ROOT: Command<Action> = Command {
         "etcdutl",
         "",
         &[
+            Command {
+                is_own: true,
+                ..Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS)
+            },
             Command {
                 is_own: true,
                 flags: &[

@@ -215,7 +215,7 @@ impl TlsAcceptor {
         }
         match shown.iter().find(|names| made.revoked.contains(&names.serial)) {
             Some(names) => {
-                let serial: String = names.serial.iter().map(|byte| format!("{byte:02x}")).collect();
+                let serial = quorate_text::hex(&names.serial);
                 Err(format!("transport: certificate serial {serial} revoked"))
             }
             None => Ok(()),
