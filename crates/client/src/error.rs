@@ -157,10 +157,12 @@ pub(crate) fn is_transient(error: &etcd_client::Error) -> bool {
     match error {
         Client::GRpcStatus(status) => match status.code() as i32 {
             CANCELLED | DEADLINE_EXCEEDED | INTERNAL | UNAVAILABLE => true,
+            // etcd sends this refusal as `Unknown`.
+            UNKNOWN | RESOURCE_EXHAUSTED if status.message().contains("too many requests") => true,
             // A connection that breaks is `Unknown`, as is a server's error without a code.
             UNKNOWN => !status.message().starts_with("etcdserver:"),
             // With a cause beneath it, it is no answer of the store: the server ended the connection as too busy.
-            RESOURCE_EXHAUSTED => status.source().is_some() || status.message().contains("too many requests"),
+            RESOURCE_EXHAUSTED => status.source().is_some(),
             _ => false,
         },
         Client::IoError(_) | Client::TransportError(_) | Client::EndpointError(_) | Client::WatchError(_) => true,
