@@ -78,7 +78,7 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot bring member {{ $labels.To }} up to date'
           description: >-
-            That member lags and does not catch up. Look for `cannot send a snapshot` in the log of the sender, and at
+            That member lags and does not catch up. Look for `failed to send database snapshot` in the log of the sender, and at
             the free disk space of the receiver.
 
   - name: quorate disk and data

@@ -25,6 +25,7 @@ use quorate_text::duration_text;
 use rand::Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use std::time::Instant;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -38,9 +39,9 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
 /// How soon, and how often at the least, a caller looks whether a compaction is done.
-const COMPACTED_LOOK_MIN: std::time::Duration = std::time::Duration::from_millis(1);
+const COMPACTED_LOOK_MIN: Duration = Duration::from_millis(1);
 /// See [`COMPACTED_LOOK_MIN`].
-const COMPACTED_LOOK_MAX: std::time::Duration = std::time::Duration::from_millis(50);
+const COMPACTED_LOOK_MAX: Duration = Duration::from_millis(50);
 
 /// How long a call waits, ms: as long as etcd's, with room for two elections.
 fn call_ms(election_timeout_ms: u64) -> u64 {
@@ -85,11 +86,11 @@ pub struct Limits {
     /// `--quorate-sticky-nospace`: the alarm for want of space stays until somebody disarms it.
     pub sticky_nospace: bool,
     /// `--watch-progress-notify-interval`.
-    pub progress_interval: std::time::Duration,
+    pub progress_interval: Duration,
     /// `--warning-unary-request-duration`.
-    pub slow_request: std::time::Duration,
+    pub slow_request: Duration,
     /// `--warning-apply-duration`.
-    pub slow_apply: std::time::Duration,
+    pub slow_apply: Duration,
 }
 
 /// Shared by all connections.
@@ -215,7 +216,7 @@ impl Backend {
             let now_ms = self.inner.clock.now_ms();
             let next_ms = self.inner.waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
             let pause_ms = (next_ms - now_ms).max(EXPIRY_INTERVAL_MS);
-            tokio::time::sleep(std::time::Duration::from_millis(pause_ms)).await;
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
     }
 
@@ -338,7 +339,7 @@ impl Backend {
             if *error == CallError::TimedOut {
                 inner.metrics.counts.slow_read_indexes.increment();
                 tracing::warn!(
-                    timeout = duration_text(std::time::Duration::from_millis(inner.call_ms)),
+                    timeout = duration_text(self.call_timeout()),
                     "timed out waiting for read index response (local node might have slow network)"
                 );
             }
@@ -378,7 +379,9 @@ impl Backend {
         let deadline_ms = self.deadline_ms();
         let mut pause = COMPACTED_LOOK_MIN;
         while self.inner.reader.compacted_revision() < revision {
-            if self.inner.clock.now_ms() >= deadline_ms {
+            // A large compaction takes longer than other calls may. Only a damaged store may never finish it.
+            let is_damaged = self.inner.reader.is_quarantined() || self.inner.reader.corrupt_reason().is_some();
+            if is_damaged && self.inner.clock.now_ms() >= deadline_ms {
                 return Err(CallError::TimedOut);
             }
             tokio::time::sleep(pause).await;
@@ -393,6 +396,11 @@ impl Backend {
     /// A new positive lease id.
     pub fn new_lease_id(&self) -> i64 {
         rand::rng().random_range(1..=i64::MAX)
+    }
+
+    /// How long a call may wait for the cluster: five seconds and two election timeouts, as in etcd.
+    pub fn call_timeout(&self) -> Duration {
+        Duration::from_millis(self.inner.call_ms)
     }
 
     fn deadline_ms(&self) -> u64 {

@@ -107,14 +107,16 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: Option<
     }
 }
 
-/// Reads everything once, before anybody is served. Whether all of it is whole.
-pub fn check_at_start(reader: &StoreReader) -> bool {
+/// Reads every record before clients are served (`InitialCorruptCheck`). The store notes broken ones for repair.
+pub fn check_at_start(reader: &StoreReader) {
+    tracing::info!("starting initial corruption check");
     let mut scrub = reader.scrub();
     loop {
         match scrub.step(STEP_BYTES) {
             Ok(Scrubbed::Bytes(_)) => {}
-            Ok(Scrubbed::Ended(_)) => return true,
-            Err(_) => return false,
+            Ok(Scrubbed::Ended(_)) => return tracing::info!("initial corruption checking passed; no corruption"),
+            Err(_) => break,
         }
     }
+    tracing::error!("found a broken record before anybody was served (--feature-gates=InitialCorruptCheck=true)");
 }

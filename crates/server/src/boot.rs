@@ -5,6 +5,7 @@
 //! and verified, and the process that stops gracefully has told its callers, handed over its leadership and written everything.
 
 mod data;
+mod notices;
 mod ready;
 mod room;
 
@@ -316,8 +317,8 @@ fn start_threads(
         removal: Arc::default(),
     });
     transport.refresh(&reader.members(), |id| reader.is_removed(id));
-    if config.integrity.initial_check && !integrity::check_at_start(&reader) {
-        tracing::error!("found a broken record before anybody was served (--feature-gates=InitialCorruptCheck=true)");
+    if config.integrity.initial_check {
+        integrity::check_at_start(&reader);
     }
     let point = store_point(&store);
     let node_config = NodeConfig {
@@ -453,6 +454,8 @@ async fn run_member(
     };
     tokio::spawn(backup::run(backup, room::free_bytes));
     tokio::spawn(quota_watch::run(running.backend.clone(), running.transport.clone()));
+    tokio::spawn(notices::log_changes(running.backend.reader().clone()));
+    tokio::spawn(notices::watch_open_files());
     tokio::spawn(room::keep_reserve(data::folders(&config)));
     tokio::spawn(history::keep(metrics.clone(), running.backend.reader().clone(), config.data_dir.clone()));
     let reader = running.backend.reader().clone();
@@ -518,6 +521,7 @@ async fn run_member(
             }
         });
     }
+    tracing::info!("now serving peer/client/metrics");
     let downgrade_check = config.operability.downgrade_check;
     let removed_wait = REMOVED_WAIT_ELECTIONS * Duration::from_millis(config.election_timeout_ms);
     let transport = running.transport.clone();

@@ -295,10 +295,11 @@ async fn is_compatible(urls: &[String], dialer: &TlsDialer) -> bool {
         let Some(text) = versions.get("etcdcluster").and_then(|text| text.as_str()) else { continue };
         let Some(version) = MinorVersion::parse(text) else { continue };
         if version < CLUSTER_VERSION_MIN || Some(version) > MinorVersion::parse(quorate_net::version::reported()) {
+            let side = if version < CLUSTER_VERSION_MIN { "low" } else { "high" };
             tracing::warn!(
                 "remote-peer-url" = url.as_str(),
                 "remote-member-cluster-version" = text,
-                "cluster version of remote member is not compatible"
+                "cluster version of remote member is not compatible; too {side}"
             );
             return false;
         }

@@ -5,7 +5,8 @@ use sd_notify::NotifyState;
 /// Tells systemd that this process serves, if it wants to know: a unit of `Type=notify` (Debian's for etcd is one) has not started
 /// before, and is killed after a while.
 pub(crate) fn tell_ready() {
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::error!(error = error.to_string(), "failed to notify systemd for readiness");
+    match sd_notify::notify(&[NotifyState::Ready]) {
+        Ok(()) => tracing::info!("successfully notified init daemon"),
+        Err(error) => tracing::error!(error = error.to_string(), "failed to notify systemd for readiness"),
     }
 }

@@ -45,7 +45,7 @@ func TestAnImportNeedsNoSnapFiles(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Next, "--snapshot-count=10")
-	s.AwaitVersions()
+	saveAtNext(t, s)
 	c, ctx := client(t, s)
 	// Deletions of a long key fill the first file of the log, and leave the store small.
 	for range 70 {

@@ -15,7 +15,6 @@ import (
 func TestToTheNextReleaseAndBack(t *testing.T) {
 	t.Parallel()
 	OnBoth(t, func(t *testing.T, binary string) {
-		t.Parallel()
 		c := StartCluster(t, binary, 3, "--max-snapshots=3", "--v2-deprecation=write-only", "--downgrade-check-time=1s")
 		restartAs := func(release string, members ...*Server) {
 			for _, s := range members {
@@ -64,6 +63,7 @@ func TestToTheNextReleaseAndBack(t *testing.T) {
 		}
 		Must(t, downgrade("3.7"))
 		report("3.8", "3.7.0", true, c.Members...)
+		c.Members[0].AwaitLog("updated cluster version", "The server is ready to downgrade")
 		restartAs("3.7", c.Members...)
 		report("3.7", "3.7.0", false, c.Members...)
 	})

@@ -56,7 +56,7 @@ func TestProfilesAreReadByPprof(t *testing.T) {
 			"--advertise-client-url", proxy.Endpoint(), "--endpoints", member.ClientURL, "--data-dir", t.TempDir())
 		Eventually(t, ReadyLimit, "the proxy", proxy.Healthy)
 		keepWriting(t, proxy)
-		for page, kind := range map[string]string{"profile?seconds=1": "cpu", "heap?gc=1": "inuse_space", "allocs?seconds=1": "alloc_space"} {
+		for page, kind := range map[string]string{"profile?seconds=1": "cpu", "heap?gc=1": "inuse_space", "heap?seconds=1": "inuse_space", "allocs": "alloc_space"} {
 			profileNames(t, member.ClientURL+"/debug/pprof/"+page, kind, codeOf(t, binary))
 		}
 		profileNames(t, proxy.ClientURL+"/debug/pprof/profile?seconds=1", "cpu", codeOf(t, binary))

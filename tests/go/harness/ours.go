@@ -30,11 +30,14 @@ func ownFlags(t testing.TB, binary string) []string {
 	return []string{"--quorate-client-threads=3"}
 }
 
-// OnBoth runs a test with real etcd and with our server.
+// OnBoth runs a test with real etcd and with our server, side by side.
 func OnBoth(t *testing.T, test func(t *testing.T, binary string)) {
-	t.Helper()
-	t.Run("etcd", func(t *testing.T) { test(t, Programs(t).Peer) })
-	t.Run("ours", func(t *testing.T) { test(t, Programs(t).Server) })
+	for name, binary := range map[string]string{"etcd": Programs(t).Peer, "ours": Programs(t).Server} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, binary)
+		})
+	}
 }
 
 // IsQuorate tells whether a server's binary is Quorate's.

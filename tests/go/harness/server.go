@@ -387,3 +387,16 @@ func (l *Log) Tail(lines int) string {
 	all := strings.Split(strings.TrimRight(l.Text(), "\n"), "\n")
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
+
+// AwaitLog waits until the member has logged each of the messages, word for word.
+func (s *Server) AwaitLog(messages ...string) {
+	s.t.Helper()
+	for _, message := range messages {
+		Eventually(s.t, ReadyLimit, "the log of "+s.Name, func() error {
+			if !strings.Contains(s.LogText(), `"msg":"`+message+`"`) {
+				return Wanted("%q", message)
+			}
+			return nil
+		})
+	}
+}

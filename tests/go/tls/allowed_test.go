@@ -31,7 +31,7 @@ func pageAt(url string, config *tls.Config) error {
 
 // Of the certificates that a client may have, only those for a host that is allowed are good.
 func TestClientsOfAllowedHosts(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		of := func(hosts ...string) *tls.Config { return authority.Trusting(authority.Issue("a.test", For(hosts...))) }
 		s := server(t, binary, authority, "--client-cert-auth", "--trusted-ca-file", authority.File, "--client-cert-allowed-hostname", "a.test,b.test")
@@ -53,7 +53,7 @@ func TestClientsOfAllowedHosts(t *testing.T) {
 
 // A revoked certificate is refused on every port for clients, also where gRPC and pages have one each (GHSA-3wh4-j44w-pg92).
 func TestARevokedClientWhereHTTPIsApart(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		good, revoked := authority.Issue("good", nil), authority.Issue("revoked", nil)
 		s := NewServer(t, binary, "m0")
@@ -86,7 +86,7 @@ func TestARevokedClientWhereHTTPIsApart(t *testing.T) {
 
 // Whoever comes to the port for members with a revoked certificate is turned away, and the log says why.
 func TestARevokedMember(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		good, revoked := authority.Issue("good", nil), authority.Issue("revoked", func(c *x509.Certificate) { c.Subject.CommonName = "m1" })
 		s := NewServer(t, binary, "m0")

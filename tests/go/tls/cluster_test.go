@@ -22,7 +22,7 @@ func secureCluster(t *testing.T, binary string, authority *Authority, flags ...s
 }
 
 func TestAClusterWithCertificatesAllAround(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		c := secureCluster(t, binary, authority, "--peer-cert-allowed-cn", "m0,m1,m2", "--snapshot-count", "100")
 		for round := range 3 {
@@ -52,7 +52,7 @@ func TestAClusterWithCertificatesAllAround(t *testing.T) {
 
 // A member whose common name is not allowed stays outside, and both sides' logs say why.
 func TestAMemberWithAnotherNameStaysOutside(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		var members []*Server
 		var parts []string
@@ -91,7 +91,7 @@ func TestAMemberWithAnotherNameStaysOutside(t *testing.T) {
 }
 
 func TestMembersWithSelfMadeCertificates(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		c := StartClusterOf(t, binary, 3, func(s *Server) { s.SecurePeers("--peer-auto-tls") })
 		for _, s := range c.Members {
 			if _, err := Client(t, s).Put(within(t), "key", s.Name); err != nil {

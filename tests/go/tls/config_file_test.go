@@ -25,7 +25,7 @@ func TestSecurityInAConfigurationFile(t *testing.T) {
 		"everywhere": {"skip-client-san-verification: true", []string{"10.9.8.7"}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			both(t, func(t *testing.T, binary string) {
+			OnBoth(t, func(t *testing.T, binary string) {
 				authority := NewAuthority(t, "authority")
 				s := fromFile(t, binary, authority, setting.keys)
 				s.TLS = authority.Trusting(authority.Issue("client", func(c *x509.Certificate) {

@@ -12,7 +12,7 @@ import (
 // Members move from http to https one by one, as etcd's manual has it: the URL first, then the restart. Whoever has not moved
 // yet trusts no authority, so that it cannot connect to those that have.
 func TestMembersMoveToTLSOneByOne(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		c := StartCluster(t, binary, 3)
 		for number, s := range c.Members {

@@ -23,17 +23,6 @@ import (
 	. "quorate/tests/harness"
 )
 
-// Both runs a test against real etcd and ours: what holds for one must hold for the other.
-func both(t *testing.T, test func(t *testing.T, binary string)) {
-	programs := Programs(t)
-	for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			test(t, binary)
-		})
-	}
-}
-
 func within(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
 	t.Cleanup(cancel)
@@ -81,7 +70,7 @@ func refusal(s *Server, config *tls.Config) error {
 }
 
 func TestClientsAreJudgedByTheirCertificates(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority, strangers := NewAuthority(t, "authority"), NewAuthority(t, "strangers")
 		revoked := authority.Issue("revoked", nil)
 		list := authority.Revoke("list.crl", revoked)
@@ -150,7 +139,7 @@ func TestClientsAreJudgedByTheirCertificates(t *testing.T) {
 }
 
 func TestFilesAreReadAgain(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		good := authority.Issue("good", nil)
 		list := authority.Revoke("list.crl")
@@ -217,7 +206,7 @@ func TestAnExpiredCertificateIsTold(t *testing.T) {
 
 func TestEtcdctlOverTLS(t *testing.T) {
 	programs := Programs(t)
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority, strangers := NewAuthority(t, "authority"), NewAuthority(t, "strangers")
 		good, bad := authority.Issue("good", nil), strangers.Issue("bad", nil)
 		s := server(t, binary, authority, "--client-cert-auth", "--trusted-ca-file", authority.File)
@@ -254,7 +243,7 @@ func TestEtcdctlOverTLS(t *testing.T) {
 // A monitor's certificate may name no user. With auth on it sees whether the cluster is healthy, as at etcd, and no key.
 func TestAMonitorNeedsNoUser(t *testing.T) {
 	programs := Programs(t)
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		s := server(t, binary, authority, "--client-cert-auth", "--trusted-ca-file", authority.File, "--bcrypt-cost=4")
 		root := authority.Issue("root", nil)
@@ -288,7 +277,7 @@ func TestAMonitorNeedsNoUser(t *testing.T) {
 }
 
 func TestOnePortServesPlainAndEncryptedOfEveryProtocol(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		s := NewServer(t, binary, "m0")
 		own := authority.Issue("server", For(s.Endpoint()))
@@ -367,7 +356,7 @@ func TestOnePortServesPlainAndEncryptedOfEveryProtocol(t *testing.T) {
 }
 
 func TestVersionsAndSuites(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		handshake := func(s *Server, version uint16, suites ...uint16) error {
 			config := authority.Trusting()
@@ -386,7 +375,9 @@ func TestVersionsAndSuites(t *testing.T) {
 			}
 		}
 		const version, suite = "remote error: tls: protocol version not supported", "remote error: tls: handshake failure"
-		s := server(t, binary, authority, "--cipher-suites", "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305")
+		// Only etcd has the last suite; it must not keep us from starting.
+		s := server(t, binary, authority, "--cipher-suites",
+			"TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305,TLS_RSA_WITH_AES_256_GCM_SHA384")
 		s.Start("", "new")
 		s.AwaitReady()
 		check(s, "1.1", "remote error: tls: ", tls.VersionTLS11)
@@ -407,7 +398,7 @@ func TestVersionsAndSuites(t *testing.T) {
 }
 
 func TestSelfMadeCertificates(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		s := NewServer(t, binary, "m0")
 		s.Secure(&tls.Config{InsecureSkipVerify: true}, "--auto-tls", "--self-signed-cert-validity", "2")
 		s.SecurePeers("--peer-auto-tls")
@@ -526,7 +517,7 @@ func TestWrongSettingsEndTheStart(t *testing.T) {
 }
 
 func TestWarningsAboutCertificatesThatNothingUses(t *testing.T) {
-	both(t, func(t *testing.T, binary string) {
+	OnBoth(t, func(t *testing.T, binary string) {
 		authority := NewAuthority(t, "authority")
 		own := authority.Issue("own", nil)
 		s := Single(t, binary, "--cert-file", own.CertFile, "--key-file", own.KeyFile, "--client-cert-auth",

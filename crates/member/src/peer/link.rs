@@ -396,10 +396,12 @@ impl Link {
                 DialError::Rejected { .. } | DialError::Handshake(_) => {
                     let text = error.to_string();
                     if text != last_rejection {
+                        let cause =
+                            if text.contains("cluster ID mismatch") { " due to cluster ID mismatch" } else { "" };
                         tracing::warn!(
                             "remote-peer-id" = format!("{:x}", self.peer),
                             error = text.as_str(),
-                            "a peer does not take our messages"
+                            "request sent was ignored by remote peer{cause}"
                         );
                         last_rejection = text;
                     }

@@ -191,6 +191,7 @@ pub(super) async fn receive(
     transport: &Transport,
 ) {
     let Some(link) = transport.link(from) else { return };
+    tracing::info!("remote-snapshot-sender-id" = format!("{from:x}"), "receiving database snapshot");
     let transfer = link.counters().snapshots_received.begin();
     match receive_whole(&mut stream, frames, from, compared, transport).await {
         Ok(message) => {
@@ -205,7 +206,7 @@ pub(super) async fn receive(
         Err(error) => tracing::warn!(
             "remote-peer-id" = format!("{from:x}"),
             error = error.to_string(),
-            "gave up receiving a snapshot"
+            "failed to save incoming database snapshot"
         ),
     }
 }

@@ -155,6 +155,7 @@ impl Transport {
         by_id.retain(|id, _| {
             let stays = wanted.contains_key(id) || remotes.contains_key(id);
             if !stays {
+                tracing::info!("removed-remote-peer-id" = format!("{id:x}"), "removed remote peer");
                 config.metrics.forget_peer(*id);
             }
             stays
@@ -171,6 +172,7 @@ impl Transport {
 
     fn open(&self, id: u64, addresses: Vec<Address>) -> Peer {
         let config = &self.inner.config;
+        tracing::info!("remote-peer-id" = format!("{id:x}"), "added remote peer");
         let link = Arc::new(Link::new(id, addresses, config.mailbox.clone(), config.metrics.peer(id)));
         let running = link.clone().run(self.route(id), config.dialer.clone(), config.removal.clone());
         let sending = config.runtime.spawn(running).abort_handle();
@@ -234,6 +236,7 @@ impl Transport {
         let route = self.route(to);
         let (mailbox, metrics, dialer) = (config.mailbox.clone(), config.metrics.clone(), config.dialer.clone());
         config.bulk_runtime.spawn(async move {
+            tracing::info!("remote-peer-id" = format!("{to:x}"), "snapshot-index" = index, "sending database snapshot");
             let transfer = link.counters().snapshots_sent.begin();
             let result = snapshot::send(&link, &route, &dialer, &message, built).await;
             match &result {
@@ -251,7 +254,7 @@ impl Transport {
                 Err(error) => tracing::warn!(
                     "remote-peer-id" = format!("{to:x}"),
                     error = error.to_string(),
-                    "cannot send a snapshot"
+                    "failed to send database snapshot"
                 ),
             }
             if let Err(snapshot::SnapshotError::Disk(_)) = result {

@@ -53,7 +53,8 @@ impl ApplyThread {
                 News::Differs(member) if member == own_id => {}
                 News::Differs(member) => tracing::error!(
                     "alarmed-member-id" = format!("{member:x}"),
-                    "the members' data differs: the alarm names the one that is not like the majority (0: there is no majority)"
+                    reason = "the members' data differs: the alarm names the one that is not like the majority (0: there is no majority)",
+                    "found hash mismatch"
                 ),
                 News::NobodyToRepair => die(
                     "this member's data is not to be trusted, and no other member has any: restore a backup, or start it with \

@@ -10,7 +10,7 @@ use http::header::AUTHORIZATION;
 use http_body_util::Full;
 use quorate_folder::member_ids::added_member_id;
 use quorate_member::peer::Promotion;
-use quorate_net::grpc::failure::{MEMBER_BAD_URLS, UNHEALTHY};
+use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
 use quorate_net::method::Method;
@@ -157,7 +157,15 @@ pub(super) async fn member_promote(surface: &Arc<ClientSurface>, bytes: Bytes) -
     let promoted = promote(surface, request.id).await;
     match &promoted {
         Ok(_) => surface.metrics.counts.learner_promotions.increment(),
-        Err(refusal) => surface.metrics.refused_promotions.count(&refusal.message),
+        Err(refusal) => {
+            if refusal.message == LEARNER_NOT_READY.message {
+                tracing::warn!(
+                    "member-id" = format!("{:x}", request.id),
+                    "rejecting promote learner: learner is not ready"
+                );
+            }
+            surface.metrics.refused_promotions.count(&refusal.message);
+        }
     }
     Ok(framed(&MemberPromoteResponse { header: header(surface), members: promoted? }))
 }
@@ -225,12 +233,10 @@ impl ClientSurface {
         let started = count_started(voters.iter());
         let is_first_addition = started == 1 && voters.len() == 1;
         if !added.is_learner && !is_first_addition && started < quorum(voters.len() + 1) {
-            self.log_refusal("member add", added.id, "not enough started members: start those that were added before");
-            return Err(Error::NotEnoughStartedMembers.into());
+            return Err(self.too_few_started("member add", added.id));
         }
         if voters.len() > 1 && self.count_connected(&voters) < quorum(voters.len() + 1) {
-            self.log_refusal("member add", added.id, self.connected_reason());
-            return Err(UNHEALTHY);
+            return Err(self.too_few_connected("member add", added.id, "majority"));
         }
         Ok(())
     }
@@ -239,8 +245,7 @@ impl ClientSurface {
     fn may_replace(&self, id: u64) -> Result<(), Status> {
         let voters = self.voters();
         if self.count_connected(&voters) < quorum(voters.len()) {
-            self.log_refusal("member replace", id, self.connected_reason());
-            return Err(UNHEALTHY);
+            return Err(self.too_few_connected("member replace", id, "majority"));
         }
         Ok(())
     }
@@ -255,7 +260,7 @@ impl ClientSurface {
         if others.peek().is_some() && others.all(|other| is_corrupt(other.id)) {
             let reason =
                 "it is the only member whose data is right: wait until the others have repaired theirs from it";
-            self.log_refusal("member remove", id, reason);
+            self.log_refusal("member remove", id, "not enough healthy members", reason);
             return Err(UNHEALTHY);
         }
         if members.iter().any(|member| member.id == id && member.is_learner) {
@@ -264,16 +269,14 @@ impl ClientSurface {
         let voters = self.voters();
         let others = || voters.iter().filter(|voter| voter.id != id);
         if count_started(others()) < quorum(others().count()) {
-            self.log_refusal("member remove", id, "too few of the other members have ever been started");
-            return Err(Error::NotEnoughStartedMembers.into());
+            return Err(self.too_few_started("member remove", id));
         }
         // Whoever is down is no part of the quorum that works.
         if id != self.backend.identity().member_id && self.cluster.peers.active_since(id).is_none() {
             return Ok(());
         }
         if self.count_connected(&voters) < 1 + quorum(voters.len() - 1) {
-            self.log_refusal("member remove", id, self.connected_reason());
-            return Err(UNHEALTHY);
+            return Err(self.too_few_connected("member remove", id, "all"));
         }
         Ok(())
     }
@@ -283,23 +286,28 @@ impl ClientSurface {
         let voters = self.voters();
         let is_learner = self.backend.reader().members().iter().any(|member| member.id == id && member.is_learner);
         if is_learner && count_started(voters.iter()) + 1 < quorum(voters.len() + 1) {
-            self.log_refusal("member promote", id, "too few of the voting members have ever been started");
-            return Err(Error::NotEnoughStartedMembers.into());
+            return Err(self.too_few_started("member promote", id));
         }
         Ok(())
     }
 
-    fn connected_reason(&self) -> &'static str {
-        "this member has not been connected to enough of the others for 5 s: the change could cost the quorum. Wait, or \
-         start the members that are down, or add the new one as a learner once they are up"
+    fn too_few_started(&self, request: &str, id: u64) -> Status {
+        self.log_refusal(request, id, "not enough healthy members", "start the members that were added before");
+        Error::NotEnoughStartedMembers.into()
     }
 
-    fn log_refusal(&self, request: &str, id: u64, reason: &str) {
+    fn too_few_connected(&self, request: &str, id: u64, needed: &str) -> Status {
+        let cause = format!("local member has not been connected to {needed} peers, reconfigure breaks active quorum");
+        self.log_refusal(request, id, &cause, "connections count after 5 s: wait, or start the members that are down");
+        UNHEALTHY
+    }
+
+    fn log_refusal(&self, request: &str, id: u64, cause: &str, reason: &str) {
         tracing::warn!(
             "local-member-id" = format!("{:x}", self.backend.identity().member_id),
             "requested-member-id" = format!("{id:x}"),
             reason,
-            "rejecting {request} request"
+            "rejecting {request} request; {cause}"
         );
     }
 }

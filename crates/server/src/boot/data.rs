@@ -127,6 +127,7 @@ pub(super) fn open_data(
     if has_store && !has_wal {
         ensure_never_ran(&folders)?;
     }
+    tracing::info!("{} local member", if has_wal { "restarting" } else { "starting" });
     let mut bootstrap = Bootstrap::default();
     let mut identity = kept_identity.unwrap_or_default();
     if !has_wal {

@@ -10,6 +10,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::TEXT;
 use quorate_net::reply::{content, refusal};
+use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use serde_json::json;
 use std::fmt::Write;
@@ -189,13 +190,32 @@ fn serializable_read(surface: &ClientSurface) -> Result<(), String> {
     }
 }
 
-/// Waits as long as any call: an election that is under way makes nobody ill.
+/// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy.
 async fn linearizable_read(surface: &ClientSurface) -> Result<(), String> {
-    match surface.backend.read_barrier().await {
+    let backend = &surface.backend;
+    let leader_before = backend.status().leader;
+    let confirming = async {
+        let first = backend.read_barrier().await;
+        if first != Err(CallError::Refused(Refusal::NoLeader)) {
+            return first;
+        }
+        let _ = backend.subscribe_status().wait_for(|status| status.leader != 0).await;
+        backend.read_barrier().await
+    };
+    match tokio::time::timeout(backend.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
         Ok(()) => serializable_read(surface),
-        Err(CallError::TimedOut) => Err("context deadline exceeded".to_owned()),
-        Err(error) => Err(Status::from(error).message.into_owned()),
+        Err(error) => Err(read_failure(error, leader_before, backend.status().leader)),
     }
+}
+
+/// etcd's reason for a failed check.
+fn read_failure(error: CallError, leader_before: u64, leader: u64) -> String {
+    let error = match error {
+        CallError::TimedOut if leader == 0 || leader == leader_before => return "context deadline exceeded".to_owned(),
+        CallError::TimedOut => CallError::Refused(Refusal::LeaderChanged),
+        other => other,
+    };
+    Status::from(error).message.into_owned()
 }
 
 fn no_corruption(surface: &ClientSurface) -> Result<(), String> {
@@ -206,6 +226,12 @@ fn no_corruption(surface: &ClientSurface) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_that_times_out_names_a_change_of_the_leader() {
+        let reasons = [1, 0, 2].map(|leader| read_failure(CallError::TimedOut, 1, leader));
+        assert_eq!(reasons, ["context deadline exceeded", "context deadline exceeded", "etcdserver: leader changed"]);
+    }
 
     #[test]
     fn pages_and_single_checks_are_found() {

@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// ownMachine runs a program in a network of its own, with the address 10.9.8.7 and a default route.
+var ownMachine = []string{"unshare", "--net", "sh", "-ec", `ip link set lo up; ip link add eth0 type veth peer name eth1
+	ip address add 10.9.8.7/24 dev eth0; ip link set eth0 up; ip link set eth1 up; ip route add default via 10.9.8.1; exec "$@"`, "sh"}
+
+func TestListeningEverywhereAdvertisesTheMachine(t *testing.T) {
+	t.Parallel()
+	OnBoth(t, func(t *testing.T, binary string) {
+		log := entrance(t, "ready to serve client requests", append(ownMachine, binary, "--data-dir", t.TempDir(),
+			"--listen-peer-urls=http://0.0.0.0:2380", "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://localhost:2379")...)
+		for _, field := range []string{`"initial-advertise-peer-urls":\[?"http://10.9.8.7:2380"`, `"advertise-client-urls":\[?"http://10.9.8.7:2379"`} {
+			if !regexp.MustCompile(field).MatchString(log.Text()) {
+				t.Errorf("no %s in the log", field)
+			}
+		}
+	})
+}
+
+func TestEqualPeerURLsMayBeWrittenDifferently(t *testing.T) {
+	t.Parallel()
+	OnBoth(t, func(t *testing.T, binary string) {
+		utility := Programs(t).PeerUtility
+		if IsQuorate(t, binary) {
+			utility = Programs(t).Utility
+		}
+		hosts := filepath.Join(t.TempDir(), "hosts")
+		Must(t, os.WriteFile(hosts, []byte("127.0.0.1 member.test\n"), 0o600))
+		withHosts := []string{"unshare", "--mount", "sh", "-ec", `mount --bind "$0" /etc/hosts; exec "$@"`, hosts}
+		for advertised, listed := range map[string]string{"[fd00:0::1]": "[FD00::1]", "member.test": "127.0.0.1"} {
+			// A cluster of one member never connects to its peer URL.
+			flags := []string{"--name=m0", "--initial-advertise-peer-urls=http://" + advertised + ":2380", "--initial-cluster=m0=http://" + listed + ":2380"}
+			s, file := NewServer(t, binary, "m0", flags...), filepath.Join(t.TempDir(), "db")
+			s.Wrapper = withHosts
+			s.Start("", "new")
+			s.AwaitReady()
+			Must(t, exec.Command(Programs(t).PeerControl, "--endpoints", s.Endpoint(), "snapshot", "save", file).Run())
+			line := slices.Concat(withHosts, []string{utility, "snapshot", "restore", file, "--data-dir", t.TempDir()}, flags)
+			if said, err := exec.Command(line[0], line[1:]...).CombinedOutput(); err != nil {
+				t.Errorf("%v: %s", flags, said)
+			}
+		}
+	})
+}
