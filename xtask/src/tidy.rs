@@ -66,6 +66,7 @@ const EDGES: [(&str, &[&str]); 19] = [
     (
         "quorate-cli",
         &[
+            "quorate-net",
             "quorate-text",
             "quorate-proto",
             "quorate-store",

@@ -471,7 +471,6 @@ impl Certificates {
             key_file: Some(self.folder.write(&format!("{common_name}.key"), leaf.key)),
             trusted_ca_file: Some(self.folder.path().join("ca.pem")),
             client_cert_auth: true,
-            version_max: quorate_net::tls::TlsVersion::Tls13,
             ..TlsSettings::default()
         }
     }

@@ -1,7 +1,7 @@
 //! The connecting side: TLS with the own certificate, if there is one, and the checks of the other's.
 
 use super::certificate::CertificateNames;
-use super::files::{self, RevokedSerials, TlsError};
+use super::files::{self, Authorities, RevokedSerials, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
 use super::stream::Stream;
@@ -13,7 +13,7 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 use tokio_rustls::{TlsConnector, TlsStream};
@@ -98,24 +98,29 @@ fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Reloading<Made>, T
 }
 
 fn make(settings: &TlsSettings, protocol: Protocol) -> Result<Made, TlsError> {
+    let config = Arc::new(client_config(settings, protocol, files::authorities)?);
+    let revoked = settings.crl_file.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default();
+    Ok(Made { config, revoked })
+}
+
+/// Reads the files of a connecting side once.
+pub fn client_config(
+    settings: &TlsSettings,
+    protocol: Protocol,
+    read_authorities: fn(Option<&Path>) -> Result<Authorities, TlsError>,
+) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(suites::provider(settings));
-    let broken = |error: rustls::Error| TlsError::new(error.to_string());
-    let trusts_everybody = settings.trusts_everybody || settings.generated.is_some();
-    let authorities = match trusts_everybody {
-        true => None,
-        false => Some(files::authorities(settings.trusted_ca_file.as_deref())?),
-    };
+    let own = settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key, &provider)).transpose()?;
+    let verifies = !settings.trusts_everybody && settings.generated.is_none();
+    let authorities = verifies.then(|| read_authorities(settings.trusted_ca_file.as_deref())).transpose()?;
     let verifier = ServerVerifier::new(settings, authorities, provider.clone())?;
-    let builder = ClientConfig::builder_with_provider(provider.clone())
+    let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&suites::versions(settings)?)
-        .map_err(broken)?
+        .map_err(|error| TlsError::new(error.to_string()))?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match settings.client_files()? {
-        Some((certificate, key)) => {
-            let own = files::key_pair(&certificate, &key, &provider)?;
-            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
-        }
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
         None => builder.with_no_client_auth(),
     };
     // A resumed session skips the checks of the certificate.
@@ -123,6 +128,5 @@ fn make(settings: &TlsSettings, protocol: Protocol) -> Result<Made, TlsError> {
     if protocol == Protocol::Http2 {
         config.alpn_protocols = vec![b"h2".to_vec()];
     }
-    let revoked = settings.crl_file.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default();
-    Ok(Made { config: Arc::new(config), revoked })
+    Ok(config)
 }

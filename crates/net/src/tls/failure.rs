@@ -4,7 +4,7 @@
 use super::certificate::CertificateNames;
 use crate::socket::Remote;
 use parking_lot::Mutex;
-use quorate_text::alert_text;
+use quorate_text::{alert_text, io_text};
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 use std::io;
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ pub fn handshake_text(error: &io::Error) -> String {
             io::ErrorKind::ConnectionReset => "read: connection reset by peer".to_owned(),
             io::ErrorKind::BrokenPipe => "write: broken pipe".to_owned(),
             io::ErrorKind::TimedOut => "i/o timeout".to_owned(),
-            _ => error.to_string(),
+            _ => io_text::reason(error),
         },
     }
 }
@@ -88,6 +88,10 @@ fn certificate_text(error: &CertificateError) -> String {
         | CertificateError::NotValidYetContext { .. } => "x509: certificate has expired or is not yet valid".to_owned(),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "x509: certificate specifies an incompatible key usage".to_owned()
+        }
+        // A self-signed certificate of `openssl req -x509` that is not trusted.
+        CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
+            return certificate_text(&CertificateError::UnknownIssuer);
         }
         other => format!("x509: {other}"),
     };

@@ -1,8 +1,9 @@
 //! Reading certificates, keys, authorities and revocations from files. Every error names its file.
 
+use quorate_text::io_text;
 use rustls::RootCertStore;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::collections::HashSet;
@@ -16,18 +17,21 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Why there is no TLS: a file or a setting, in words.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text}")]
+#[error("{place}{text}")]
 pub struct TlsError {
-    text: String,
+    /// The files that it is about, with a colon; or empty.
+    place: String,
+    /// The reason alone, which is all that etcd's tools print.
+    pub text: String,
 }
 
 impl TlsError {
     pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into() }
+        Self { place: String::new(), text: text.into() }
     }
 
     fn of_file(path: &Path, reason: impl std::fmt::Display) -> Self {
-        Self::new(format!("{}: {reason}", path.display()))
+        Self { place: format!("{}: ", path.display()), text: reason.to_string() }
     }
 }
 
@@ -39,18 +43,16 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
         }
         std::fs::read(path)
     });
-    result.map_err(|error| {
-        let reason = match error.kind() {
-            io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-            io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-            _ => error.to_string(),
-        };
-        TlsError::new(format!("open {}: {reason}", path.display()))
-    })
+    result.map_err(|error| TlsError::new(format!("open {}: {}", path.display(), io_text::reason(&error))))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    CertificateDer::pem_slice_iter(&read(path)?)
+/// The readable sections of a PEM file.
+fn sections(pem: &[u8]) -> Vec<(SectionKind, Vec<u8>)> {
+    PemObject::pem_slice_iter(pem).filter_map(Result::ok).collect()
+}
+
+fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    CertificateDer::pem_slice_iter(pem)
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| TlsError::of_file(path, format!("is no PEM: {error}")))
 }
@@ -61,13 +63,25 @@ pub(super) fn key_pair(
     key: &Path,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = certificates(certificate)?;
-    let key_bytes = read(key)?;
+    let (certificate_bytes, key_bytes) = (read(certificate)?, read(key)?);
+    let chain = certificates(certificate, &certificate_bytes)?;
     if chain.is_empty() {
-        return Err(TlsError::of_file(certificate, "tls: failed to find any PEM data in certificate input"));
+        let reason = match sections(&certificate_bytes)[..] {
+            [] => "tls: failed to find any PEM data in certificate input",
+            [(SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey, _)] => {
+                "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs \
+                 may have been switched"
+            }
+            _ => "tls: failed to find \"CERTIFICATE\" PEM block in certificate input",
+        };
+        return Err(TlsError::of_file(certificate, reason));
     }
-    let private = PrivateKeyDer::from_pem_slice(&key_bytes)
-        .map_err(|_| TlsError::of_file(key, "tls: failed to find any PEM data in key input"))?;
+    let private = PrivateKeyDer::from_pem_slice(&key_bytes).map_err(|_| match sections(&key_bytes)[..] {
+        [] => "tls: failed to find any PEM data in key input",
+        [(SectionKind::Certificate, _)] => "tls: found a certificate rather than a key in the PEM for the private key",
+        _ => "tls: failed to parse private key",
+    });
+    let private = private.map_err(|reason| TlsError::of_file(key, reason))?;
     let signing = provider.key_provider.load_private_key(private).map_err(|_| {
         TlsError::of_file(key, "this key is of no supported kind: RSA from 2048 bits on, ECDSA P-256 or P-384, Ed25519")
     })?;
@@ -75,18 +89,17 @@ pub(super) fn key_pair(
     match pair.keys_match() {
         // A kind of key that cannot tell its public half is taken as it is.
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(Arc::new(pair)),
-        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::new(format!(
-            "{} and {}: tls: private key does not match public key",
-            certificate.display(),
-            key.display()
-        ))),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError {
+            place: format!("{} and {}: ", certificate.display(), key.display()),
+            text: "tls: private key does not match public key".to_owned(),
+        }),
         Err(error) => Err(TlsError::of_file(certificate, error)),
     }
 }
 
 /// Who is trusted to sign certificates.
 #[derive(Debug)]
-pub(super) struct Authorities {
+pub struct Authorities {
     pub roots: Arc<RootCertStore>,
     /// The same, byte for byte: a certificate that is itself among them is trusted as it is.
     pub certificates: HashSet<CertificateDer<'static>>,
@@ -94,8 +107,8 @@ pub(super) struct Authorities {
 
 /// The authorities of a file, or the system's.
 pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> {
-    let mut roots = RootCertStore::empty();
     let Some(path) = path else {
+        let mut roots = RootCertStore::empty();
         let system = rustls_native_certs::load_native_certs();
         for error in &system.errors {
             tracing::warn!(error = error.to_string(), "cannot read a certificate authority of the system");
@@ -103,14 +116,26 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> 
         roots.add_parsable_certificates(system.certs);
         return Ok(Authorities { roots: Arc::new(roots), certificates: HashSet::new() });
     };
-    let list = certificates(path)?;
+    let list = certificates(path, &read(path)?)?;
     if list.is_empty() {
         return Err(TlsError::of_file(path, "holds no PEM certificate"));
     }
-    for certificate in &list {
-        roots.add(certificate.clone()).map_err(|error| TlsError::of_file(path, error))?;
+    Authorities::of(list).map_err(|error| TlsError::of_file(path, error))
+}
+
+impl Authorities {
+    fn of(list: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
+        let mut roots = RootCertStore::empty();
+        list.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
+        Ok(Self { roots: Arc::new(roots), certificates: list.into_iter().collect() })
     }
-    Ok(Authorities { roots: Arc::new(roots), certificates: list.into_iter().collect() })
+
+    /// Reads them as etcdctl does: every section counts as a certificate, and a file without any trusts no server.
+    pub fn of_tool(path: Option<&Path>) -> Result<Self, TlsError> {
+        let Some(path) = path else { return authorities(None) };
+        let list = sections(&read(path)?).into_iter().map(|(_, content)| content.into()).collect();
+        Self::of(list).map_err(|_| TlsError::of_file(path, "x509: malformed tbs certificate"))
+    }
 }
 
 /// Serial numbers of a revocation list, as big-endian bytes without leading zeros.

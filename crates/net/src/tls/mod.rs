@@ -25,9 +25,9 @@ mod tests;
 
 pub use accept::{Accepted, Endpoint, Security, TlsAcceptor};
 pub use certificate::CertificateNames;
-pub use dial::{Protocol, TlsDialer};
+pub use dial::{Protocol, TlsDialer, client_config};
 pub use failure::handshake_text;
-pub use files::TlsError;
+pub use files::{Authorities, TlsError};
 pub use handshakes::{Handshakes, handshakes_max};
 pub use settings::{GeneratedCertificate, TlsSettings, TlsVersion};
 pub use stream::Stream;

@@ -38,7 +38,7 @@ pub struct TlsSettings {
     /// Oldest version.
     pub version_min: TlsVersion,
     /// Newest version.
-    pub version_max: TlsVersion,
+    pub version_max: Option<TlsVersion>,
 }
 
 /// Where a self-made certificate is kept and what it says.
@@ -62,6 +62,18 @@ pub enum TlsVersion {
     Tls13,
 }
 
+impl TlsVersion {
+    /// Reads a flag; `None` if it is empty.
+    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+        match text {
+            "" => Ok(None),
+            "TLS1.2" => Ok(Some(Self::Tls12)),
+            "TLS1.3" => Ok(Some(Self::Tls13)),
+            _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
+        }
+    }
+}
+
 impl GeneratedCertificate {
     /// The certificate and its key.
     pub fn files(&self) -> (PathBuf, PathBuf) {
@@ -74,6 +86,19 @@ fn text(path: &Option<PathBuf>) -> String {
 }
 
 impl TlsSettings {
+    /// Versions and cipher suites from the texts of their flags, with etcd's words for wrong ones. An empty text sets no limit.
+    pub fn of_protocol(min: &str, max: &str, suites: &str) -> Result<Self, String> {
+        let (version_min, version_max) = (TlsVersion::parse(min)?.unwrap_or_default(), TlsVersion::parse(max)?);
+        if version_max.is_some_and(|version_max| version_min > version_max) {
+            return Err(format!("min version ({min}) is greater than max version ({max})"));
+        }
+        let cipher_suites: Vec<String> = suites.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        if version_min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
+            return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
+        }
+        Ok(Self { cipher_suites, version_min, version_max, ..Self::default() })
+    }
+
     /// Neither certificate nor key is given, in etcd's sense: one alone is an error.
     pub fn is_empty(&self) -> bool {
         self.cert_file.is_none() && self.key_file.is_none() && self.generated.is_none()

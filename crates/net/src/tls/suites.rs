@@ -83,7 +83,9 @@ pub(super) fn versions(settings: &TlsSettings) -> Result<Vec<&'static SupportedP
     let all = [(TlsVersion::Tls12, &rustls::version::TLS12), (TlsVersion::Tls13, &rustls::version::TLS13)];
     let chosen: Vec<_> = all
         .into_iter()
-        .filter(|(version, _)| (settings.version_min..=settings.version_max).contains(version))
+        .filter(|(version, _)| {
+            (settings.version_min..=settings.version_max.unwrap_or(TlsVersion::Tls13)).contains(version)
+        })
         .map(|(_, version)| version)
         .collect();
     if chosen.is_empty() {

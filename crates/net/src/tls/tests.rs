@@ -33,12 +33,7 @@ impl Room {
         folder.write("ca.pem", authority.pem());
         let room = Self { folder, authority, settings: TlsSettings::default() };
         let (cert_file, key_file) = room.put(&room.authority.sign(&Wanted::new("server", &["localhost", "127.0.0.1"])));
-        let settings = TlsSettings {
-            cert_file: Some(cert_file),
-            key_file: Some(key_file),
-            version_max: TlsVersion::Tls13,
-            ..TlsSettings::default()
-        };
+        let settings = TlsSettings { cert_file: Some(cert_file), key_file: Some(key_file), ..TlsSettings::default() };
         Self { settings, ..room }
     }
 
@@ -313,7 +308,7 @@ async fn versions_and_suites_are_bounded() {
     let new_only = TlsSettings { version_min: TlsVersion::Tls13, ..room.settings.clone() };
     assert!(ask(&new_only, &TLS13).await.is_ok());
     assert_eq!(ask(&new_only, &TLS12).await, unwanted("remote error: tls: protocol version not supported"));
-    let old_only = TlsSettings { version_max: TlsVersion::Tls12, ..room.settings.clone() };
+    let old_only = TlsSettings { version_max: Some(TlsVersion::Tls12), ..room.settings.clone() };
     assert!(ask(&old_only, &TLS12).await.is_ok());
     assert!(ask(&old_only, &TLS13).await.is_err());
     let suite = |name: &str| TlsSettings { cipher_suites: vec![name.to_owned()], ..room.settings.clone() };
@@ -421,8 +416,7 @@ async fn a_self_made_certificate_is_served() {
         hosts: vec!["localhost".to_owned()],
         validity_years: 1,
     };
-    let settings =
-        TlsSettings { generated: Some(generated.clone()), version_max: TlsVersion::Tls13, ..TlsSettings::default() };
+    let settings = TlsSettings { generated: Some(generated.clone()), ..TlsSettings::default() };
     let server = Server::start(Endpoint::Client, &settings).await;
     let pem = std::fs::read_to_string(generated.files().0).expect("made");
     assert_eq!(Client::new(&pem, None).ask(&server).await, Ok("nobody x".to_owned()));

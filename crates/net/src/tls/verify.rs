@@ -214,7 +214,10 @@ impl ServerCertVerifier for ServerVerifier {
             Trust::Nobody => return Err(CertificateError::UnknownIssuer.into()),
             Trust::Chains(chains, authorities) => {
                 if let Some(names) = trusted_as_it_is(authorities, certificate, now, Shown::ByServer) {
-                    names?.verify_hostname(&server_name.to_str()).map_err(|_| CertificateError::NotValidForName)?;
+                    if names?.verify_hostname(&server_name.to_str()).is_err() {
+                        // This error lists the names for which the certificate is valid.
+                        rustls::client::verify_server_name(&certificate.try_into()?, server_name)?;
+                    }
                 } else {
                     chains
                         .verify_server_cert(certificate, intermediates, server_name, ocsp_response, now)

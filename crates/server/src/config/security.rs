@@ -1,7 +1,7 @@
 //! The flags about TLS, and every rule between them.
 
 use super::checks::{Lookup, Note};
-use quorate_net::tls::{GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
+use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
 use quorate_text::urls::Address;
 use std::path::{Path, PathBuf};
 
@@ -22,16 +22,12 @@ pub(super) fn resolve(
     listening: &Listening<'_>,
     notes: &mut Vec<Note>,
 ) -> Result<(TlsSettings, TlsSettings), String> {
-    let (version_min, version_max) = versions(given)?;
-    let cipher_suites = list(given, "cipher-suites");
-    if version_min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
-        return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
-    }
-    for name in check_suite_names(&cipher_suites)? {
+    let [min, max, suites] = ["tls-min-version", "tls-max-version", "cipher-suites"].map(|name| given.text(name));
+    let common = TlsSettings::of_protocol(min, max, suites)?;
+    for name in check_suite_names(&common.cipher_suites)? {
         let text = "this cipher suite has no forward secrecy or no authenticated encryption, and is not offered";
         notes.push(Note::warning(text, format!("--cipher-suites {name}")));
     }
-    let common = TlsSettings { cipher_suites, version_min, version_max, ..TlsSettings::default() };
     let client = TlsSettings {
         cert_file: path(given, "cert-file"),
         key_file: path(given, "key-file"),
@@ -166,21 +162,6 @@ fn warn_of_plain(settings: &TlsSettings, begin: &str, flag: &str, address: &Addr
         let text = format!("{begin} while {flag} is enabled; ignoring client cert auth for this URL");
         notes.push(Note::warning(&text, address.to_string()));
     }
-}
-
-fn versions(given: &Lookup<'_>) -> Result<(TlsVersion, TlsVersion), String> {
-    let version = |text: &str| match text {
-        "" => Ok(None),
-        "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
-        "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
-        _ => Err(format!("unexpected TLS version {text:?} (must be one of: TLS1.2, TLS1.3)")),
-    };
-    let (min_text, max_text) = (given.text("tls-min-version"), given.text("tls-max-version"));
-    let (min, max) = (version(min_text)?.unwrap_or_default(), version(max_text)?.unwrap_or(TlsVersion::Tls13));
-    if min > max {
-        return Err(format!("min version ({min_text}) is greater than max version ({max_text})"));
-    }
-    Ok((min, max))
 }
 
 fn path(given: &Lookup<'_>, name: &'static str) -> Option<PathBuf> {

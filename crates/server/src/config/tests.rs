@@ -295,7 +295,7 @@ fn certificates_reach_the_settings() {
     );
     assert_eq!(client.allowed_hostnames, ["x", "y"]);
     assert_eq!(client.cipher_suites, ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
-    assert_eq!(client.version_max, TlsVersion::Tls12);
+    assert_eq!(client.version_max, Some(TlsVersion::Tls12));
     let peer = &config.peer_tls;
     let generated = peer.generated.as_ref().expect("self-made");
     assert!(generated.folder.is_absolute() && generated.folder.ends_with("default.etcd/fixtures/peer"));

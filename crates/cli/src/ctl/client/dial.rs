@@ -16,7 +16,8 @@ use tonic::codegen::{BoxFuture, Service, http::Uri};
 
 use super::target::{Socket, Target};
 use super::tls::Tls;
-use quorate_text::{alert_text, io_text};
+use quorate_net::tls::handshake_text;
+use quorate_text::io_text;
 
 /// Bytes in both directions.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -189,7 +190,7 @@ impl AsyncRead for Greeted {
             let missing = HEAD_BYTES - self.head.len();
             self.head.extend(received.iter().take(missing));
             let verdict = match result {
-                Err(error) => failed(&remote_error_text(error)),
+                Err(error) => failed(&handshake_text(error)),
                 Ok(()) if received.is_empty() => failed("EOF"),
                 Ok(()) if self.head.len() < HEAD_BYTES => None,
                 Ok(()) if self.head[HEAD_BYTES - 1] == SETTINGS => Some(Ok(())),
@@ -201,15 +202,6 @@ impl AsyncRead for Greeted {
             }
         }
         polled
-    }
-}
-
-/// Why a read failed: the server's alert, or the system's word.
-fn remote_error_text(error: &io::Error) -> String {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
-        Some(rustls::Error::AlertReceived(alert)) => alert_text((*alert).into()),
-        Some(other) => format!("tls: {other}"),
-        None => io_text::reason(error),
     }
 }
 

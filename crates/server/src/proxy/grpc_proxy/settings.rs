@@ -123,15 +123,6 @@ fn path(flags: &Values, name: &str) -> Option<PathBuf> {
     flags.given(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-fn version(flags: &Values, name: &str) -> Result<Option<TlsVersion>, String> {
-    match flags.given(name).unwrap_or("") {
-        "" => Ok(None),
-        "TLS1.2" => Ok(Some(TlsVersion::Tls12)),
-        "TLS1.3" => Ok(Some(TlsVersion::Tls13)),
-        other => Err(format!("{name} is invalid: unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)")),
-    }
-}
-
 /// Checks what was given; the error is in etcd's words where etcd has the rule.
 pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     let text = |name, default| flags.given(name).unwrap_or(default);
@@ -222,20 +213,13 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     if flags.is_set("auto-tls") && validity_years == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
     }
-    let version_min = version(flags, "tls-min-version")?.unwrap_or(TlsVersion::Tls12);
-    let version_max = version(flags, "tls-max-version")?.unwrap_or(TlsVersion::Tls13);
-    let name = |version| if version == TlsVersion::Tls12 { "TLS1.2" } else { "TLS1.3" };
-    if version_min > version_max {
-        let (min, max) = (name(version_min), name(version_max));
-        return Err(format!("min version ({min}) is greater than max version ({max})"));
+    for name in ["tls-min-version", "tls-max-version"] {
+        TlsVersion::parse(flags.text(name)).map_err(|reason| format!("{name} is invalid: {reason}"))?;
     }
-    let suites = flags.given("listen-cipher-suites").unwrap_or("").split(',').filter(|name| !name.is_empty());
-    let cipher_suites: Vec<String> = suites.map(str::to_owned).collect();
-    if version_min == TlsVersion::Tls13 && !cipher_suites.is_empty() {
-        return Err("cipher suites cannot be configured when only TLS1.3 is enabled".to_owned());
-    }
-    check_suite_names(&cipher_suites)?;
-    let common = TlsSettings { cipher_suites, version_min, version_max, ..TlsSettings::default() };
+    let [min, max, suites] =
+        ["tls-min-version", "tls-max-version", "listen-cipher-suites"].map(|name| flags.text(name));
+    let common = TlsSettings::of_protocol(min, max, suites)?;
+    check_suite_names(&common.cipher_suites)?;
     let given = TlsSettings {
         cert_file: path(flags, "cert-file"),
         key_file: path(flags, "key-file"),
