@@ -36,11 +36,17 @@ type Certificate struct {
 // NewAuthority makes an authority that lasts as long as the test.
 func NewAuthority(t testing.TB, name string) *Authority {
 	t.Helper()
+	return NewAuthorityOn(t, name, elliptic.P256())
+}
+
+// NewAuthorityOn is NewAuthority with its key, and the keys that it issues, on another curve.
+func NewAuthorityOn(t testing.TB, name string, curve elliptic.Curve) *Authority {
+	t.Helper()
 	a := &Authority{t: t, folder: t.TempDir()}
 	template := template(name)
 	template.IsCA, template.BasicConstraintsValid = true, true
 	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageCRLSign
-	a.certificate, a.key = template, newKey(t)
+	a.certificate, a.key = template, newKey(t, curve)
 	der := a.sign(template, a.key)
 	parsed, err := x509.ParseCertificate(der)
 	a.must(err)
@@ -58,7 +64,7 @@ func (a *Authority) Issue(name string, edit func(*x509.Certificate)) Certificate
 	if edit != nil {
 		edit(template)
 	}
-	key := newKey(a.t)
+	key := newKey(a.t, a.key.Curve)
 	der := a.sign(template, key)
 	bytes, err := x509.MarshalPKCS8PrivateKey(key)
 	a.must(err)
@@ -134,8 +140,8 @@ func template(name string) *x509.Certificate {
 	}
 }
 
-func newKey(t testing.TB) *ecdsa.PrivateKey {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+func newKey(t testing.TB, curve elliptic.Curve) *ecdsa.PrivateKey {
+	key, err := ecdsa.GenerateKey(curve, rand.Reader)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -83,7 +83,7 @@ pub(super) fn key_pair(
     });
     let private = private.map_err(|reason| TlsError::of_file(key, reason))?;
     let signing = provider.key_provider.load_private_key(private).map_err(|_| {
-        TlsError::of_file(key, "this key is of no supported kind: RSA from 2048 bits on, ECDSA P-256 or P-384, Ed25519")
+        TlsError::of_file(key, "this key is of no supported kind: RSA from 2048 bits on, P-256, P-384, P-521, Ed25519")
     })?;
     let pair = CertifiedKey::new(chain, signing);
     match pair.keys_match() {

@@ -6,6 +6,7 @@
 
 mod accept;
 mod certificate;
+mod curves;
 mod dial;
 mod failure;
 mod files;

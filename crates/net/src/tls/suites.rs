@@ -67,7 +67,7 @@ pub fn check_names(names: &[String]) -> Result<Vec<&str>, String> {
 
 /// The algorithms to use. As in Go, names choose among the suites of TLS 1.2 only; those of 1.3 are always offered.
 pub(super) fn provider(settings: &TlsSettings) -> CryptoProvider {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = super::curves::provider();
     if !settings.cipher_suites.is_empty() {
         let is_of_13 = |suite: &SupportedCipherSuite| suite.tls13().is_some();
         let mut suites: Vec<SupportedCipherSuite> =
