@@ -17,7 +17,7 @@ use quorate_backend::v2::{Snapshot, SnapshotError};
 use quorate_backend::wal::{WalFile, WalTail, read_tail};
 use std::fs::{File, TryLockError};
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 /// What was taken over.
 #[derive(Clone, Debug, PartialEq)]
@@ -102,7 +102,7 @@ pub fn import(
     let tail = read_tail(&wal_files(&wal_folder)?, content.consistent_index, v2.index)?;
     let uncommitted = uncommitted(&tail, &content);
     let v2_steps = tail.v2_steps.map(|steps| steps.into_iter().map(|(_, step)| step));
-    let v2 = v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, now_ns()));
+    let v2 = v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
     // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
     let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
     let mut records = 0;
@@ -119,11 +119,6 @@ pub fn import(
         Ok((checkpoint, Plan { on_top: replay(replayed.collect()), position: None, revision_bump }))
     })?;
     Ok(Imported { built, records, replayed, uncommitted, lacks_v2 })
-}
-
-fn now_ns() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
 /// Entries that the log did not know to be committed. The only voter's log is all committed: it alone decides.

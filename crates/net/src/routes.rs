@@ -1,6 +1,7 @@
 //! Which path of the JSON gateway is which method, and what a path means.
 
 use crate::method::Method;
+use quorate_text::percent::percent_decode;
 use std::borrow::Cow;
 
 /// What etcd's older clients put in front of the paths instead of [`ROOT`].
@@ -75,25 +76,7 @@ pub fn asked_path(path: &str) -> Cow<'_, str> {
 
 /// Undoes percent-encoding. A path that is wrongly encoded stays as it is, and nobody serves it.
 fn decoded(path: &str) -> Cow<'_, str> {
-    if !path.contains('%') {
-        return Cow::Borrowed(path);
-    }
-    let mut bytes = Vec::with_capacity(path.len());
-    let mut rest = path.as_bytes();
-    while let Some((&first, behind)) = rest.split_first() {
-        let digits = behind.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        match (first, digits.and_then(|digits| u8::from_str_radix(digits, 16).ok())) {
-            (b'%', Some(byte)) => {
-                bytes.push(byte);
-                rest = &behind[2..];
-            }
-            _ => {
-                bytes.push(first);
-                rest = behind;
-            }
-        }
-    }
-    String::from_utf8(bytes).map_or(Cow::Borrowed(path), Cow::Owned)
+    percent_decode(path.as_bytes()).decode_utf8().unwrap_or(Cow::Borrowed(path))
 }
 
 /// Whether the answer to a request for `path` depends on what other clients give up.

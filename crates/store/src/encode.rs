@@ -56,19 +56,9 @@ pub(crate) fn put_key_value(out: &mut impl BufMut, parts: KeyValueParts<'_>) {
 
 /// The key of an encoded key-value as this module writes it; empty when there is none.
 pub(crate) fn key_of(key_value: &[u8]) -> &[u8] {
-    let Some((&TAG_KEY, rest)) = key_value.split_first() else {
-        return &[];
-    };
-    let (mut length, mut shift) = (0usize, 0);
-    for (position, &byte) in rest.iter().enumerate().take(5) {
-        length |= ((byte & 0x7f) as usize) << shift;
-        shift += 7;
-        if byte < 0x80 {
-            let start = position + 1;
-            return rest.get(start..start + length).unwrap_or(&[]);
-        }
-    }
-    &[]
+    let Some((&TAG_KEY, mut rest)) = key_value.split_first() else { return &[] };
+    let length = prost::encoding::decode_varint(&mut rest).ok().and_then(|length| usize::try_from(length).ok());
+    length.and_then(|length| rest.get(..length)).unwrap_or_default()
 }
 
 /// An encoded `mvccpb.Event`: of a put with the stored key-value, of a deletion with key and revision.

@@ -18,7 +18,7 @@ var ownMachine = []string{"unshare", "--net", "sh", "-ec", `ip link set lo up; i
 func TestListeningEverywhereAdvertisesTheMachine(t *testing.T) {
 	t.Parallel()
 	OnBoth(t, func(t *testing.T, binary string) {
-		log := entrance(t, "ready to serve client requests", append(ownMachine, binary, "--data-dir", t.TempDir(),
+		log := entrance(t, "ready to serve client requests", append(ownMachine, binary, "--name=m0", "--data-dir", t.TempDir(),
 			"--listen-peer-urls=http://0.0.0.0:2380", "--listen-client-urls=http://0.0.0.0:2379", "--advertise-client-urls=http://localhost:2379")...)
 		for _, field := range []string{`"initial-advertise-peer-urls":\[?"http://10.9.8.7:2380"`, `"advertise-client-urls":\[?"http://10.9.8.7:2379"`} {
 			if !regexp.MustCompile(field).MatchString(log.Text()) {

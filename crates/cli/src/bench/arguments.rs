@@ -601,17 +601,7 @@ pub(super) fn parse_rate(text: &str) -> Result<f64, String> {
 
 /// A number and its unit, as in `500ms`, `1.5s`, `2m` or `1h`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "write a number and a unit: ms, s, m or h".to_owned();
-    let unit_at = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
-    let number: f64 = text[..unit_at].parse().map_err(|_| wrong())?;
-    let unit_s = match &text[unit_at..] {
-        "ms" => 0.001,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        _ => return Err(wrong()),
-    };
-    let duration = Duration::try_from_secs_f64(number * unit_s).map_err(|_| wrong())?;
+    let duration = quorate_text::parse_duration(text).map_err(|_| "write a number and a unit: ms, s, m or h")?;
     if duration < Duration::from_millis(1) || duration > DURATION_MAX {
         return Err("must be from 1ms to 720h".to_owned());
     }

@@ -1,9 +1,10 @@
 //! `user`, `role` and `auth`.
 
 use super::Exit;
-use super::http::{Answer, Asked, Client, escaped};
+use super::http::{Answer, Asked, Client};
 use super::run::{Context, expect_json, name_and_password};
 use super::show::{print, text};
+use quorate_text::percent::escaped;
 use serde_json::{Value, json};
 
 fn page(kind: &str, name: &str) -> String {

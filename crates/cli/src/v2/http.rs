@@ -146,19 +146,6 @@ pub(crate) struct Client {
     pub(super) debug: bool,
 }
 
-/// Bytes as a part of a URL or a form, as Go escapes them in queries.
-pub(crate) fn escaped(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        match byte {
-            b' ' => out.push('+'),
-            _ if byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte) => out.push(byte.into()),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 /// What an endpoint behind another server has in front of each path.
 fn own_path(endpoint: &str) -> &str {
     match endpoint.split_once("://") {
@@ -316,6 +303,7 @@ fn broken_off(error: &hyper::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_text::percent::escaped;
 
     #[test]
     fn faults_are_told_in_the_clients_words() {

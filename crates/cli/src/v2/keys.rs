@@ -1,9 +1,10 @@
 //! The commands for keys and directories.
 
-use super::http::{Asked, escaped};
+use super::http::Asked;
 use super::run::{Context, seconds};
 use super::show::{self, Reply, is_dir, text};
 use super::{Exit, SERVER, USAGE};
+use quorate_text::percent::escaped;
 use quorate_text::word;
 use std::io::Read;
 

@@ -1,6 +1,6 @@
 //! Whether a peer's clock shows another time than this member's: log-ins and tokens expire by clocks.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 /// A smaller difference matters to nobody (etcd's figure).
 const DIFFERENCE_MAX: Duration = Duration::from_secs(1);
@@ -9,8 +9,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Microseconds since 1970 by this member's clock.
 pub(super) fn now_microseconds() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_micros()).unwrap_or(i64::MAX)
+    quorate_text::since_1970_ns(SystemTime::now()) / 1_000
 }
 
 /// How far a peer's clock was ahead of this member's when it showed `shown`, which arrived at `now` after a way of `took` to the

@@ -16,7 +16,7 @@ use crate::metrics::Metrics;
 use quorate_net::grpc::status::Code;
 use quorate_net::method::Method;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 /// Where spans go, and which.
@@ -178,8 +178,7 @@ impl OpenSpan {
 }
 
 fn now_nanoseconds() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+    quorate_text::since_1970_ns(SystemTime::now()).unsigned_abs()
 }
 
 /// `00-<trace id>-<span id>-<flags>`, in small hex. A later version may go on behind that.

@@ -2,8 +2,8 @@
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
+use quorate_text::percent::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use std::borrow::Cow;
-use std::fmt::Write;
 
 /// `grpc-status`.
 pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -160,36 +160,13 @@ pub fn ok_trailers() -> HeaderMap {
 
 /// gRPC's percent-encoding: everything but printable ASCII, and the percent sign itself.
 fn percent_encoded(text: &str) -> HeaderValue {
-    let plain = |byte: u8| (0x20..=0x7e).contains(&byte) && byte != b'%';
-    let mut encoded = String::with_capacity(text.len());
-    for &byte in text.as_bytes() {
-        if plain(byte) {
-            encoded.push(byte as char);
-        } else {
-            write!(encoded, "%{byte:02X}").expect("writing to a string can't fail");
-        }
-    }
-    HeaderValue::try_from(encoded).expect("only printable ASCII is left")
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    HeaderValue::try_from(percent_encode(text.as_bytes(), ESCAPED).to_string()).expect("only printable ASCII is left")
 }
 
 /// The text again; what is no escape stands for itself, as gRPC demands.
 pub fn percent_decoded(value: &[u8]) -> String {
-    let mut text = Vec::with_capacity(value.len());
-    let mut at = 0;
-    while let Some(&byte) = value.get(at) {
-        let digits = value.get(at + 1..at + 3).and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.filter(|_| byte == b'%').and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(escaped) => {
-                text.push(escaped);
-                at += 3;
-            }
-            None => {
-                text.push(byte);
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&text).into_owned()
+    percent_decode(value).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

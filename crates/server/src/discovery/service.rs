@@ -15,7 +15,6 @@ use quorate_net::tls::TlsDialer;
 use quorate_text::urls::Address;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 /// How long the service may take to answer.
@@ -133,13 +132,7 @@ impl Service<'_> {
     }
 
     async fn register(&self, id: &str, value: &str) -> anyhow::Result<()> {
-        let mut form = String::from("prevExist=false&value=");
-        for byte in value.bytes() {
-            match byte {
-                b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => form.push(char::from(byte)),
-                _ => write!(form, "%{byte:02X}").expect("a string grows"),
-            }
-        }
+        let form = format!("prevExist=false&value={}", quorate_text::percent::escaped(value.as_bytes()));
         let answer = self.ask(Method::PUT, &format!("/{id}"), Some(form)).await;
         match answer.status {
             status if status.is_success() => Ok(()),

@@ -1,6 +1,6 @@
 //! From a request to its answer: finding the method, making the call, writing what it gave.
 
-use super::print::{Html, Malformed, Printer, print, status_text};
+use super::print::{Malformed, Printer, print, status_text};
 use super::requests::{Messages, Taken, Values};
 use super::{decode, metadata};
 use crate::api::{ClientSurface, LARGE_BYTES, Reply, Stopping, call};
@@ -20,6 +20,7 @@ use quorate_net::method::{Kind, Method};
 use quorate_net::reply::JSON;
 use quorate_net::routes;
 use quorate_proto::descriptor::{self, MessageDescriptor};
+use quorate_text::json::Escapes;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -141,7 +142,7 @@ impl Exchange<'_> {
         let outcome = call(self.surface, self.connection, self.method, &self.metadata, body, self.stopping).await;
         let answered = match outcome? {
             Reply::Message(framed) => {
-                let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Html::Plain)?;
+                let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
                 ReplyBody::Content(text.into())
             }
             // A large answer, in pieces. Should it break off behind the first one, what was sent is no JSON, and its receiver knows.
@@ -188,7 +189,7 @@ fn succeeded<T>(body: T) -> Response<T> {
 
 /// A failure before anything was answered.
 fn refused(status: &Status) -> Response<ReplyBody> {
-    let mut response = Response::new(ReplyBody::Content(status_text(status, Html::Plain).into()));
+    let mut response = Response::new(ReplyBody::Content(status_text(status, Escapes::Required).into()));
     *response.status_mut() = http_status(status.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);
     if status.code == Code::Unauthenticated
@@ -209,7 +210,7 @@ fn failed_stream(status: &Status) -> Response<ReplyBody> {
 
 fn error_line(status: &Status) -> Vec<u8> {
     let mut line = b"{\"error\":".to_vec();
-    line.extend_from_slice(&status_text(status, Html::Escaped));
+    line.extend_from_slice(&status_text(status, Escapes::Html));
     line.extend_from_slice(b"}\n");
     line
 }
@@ -291,14 +292,14 @@ impl Frames {
                 };
                 self.head.clear();
                 let length = u32::from_be_bytes(length);
-                let html = match self.wrapped {
-                    Wrapped::No => Html::Plain,
+                let escapes = match self.wrapped {
+                    Wrapped::No => Escapes::Required,
                     Wrapped::AsResult => {
                         out.extend_from_slice(b"{\"result\":");
-                        Html::Escaped
+                        Escapes::Html
                     }
                 };
-                self.current = Some((Printer::new(self.message, length.into(), html, out), length as usize));
+                self.current = Some((Printer::new(self.message, length.into(), escapes, out), length as usize));
             }
             let (printer, left) = self.current.as_mut().expect("it was just begun");
             let (piece, rest) = bytes.split_at((*left).min(bytes.len()));

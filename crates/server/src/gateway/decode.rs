@@ -6,6 +6,7 @@
 use super::{base64, integer};
 use prost::encoding::{encode_varint, encoded_len_varint};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
+use quorate_text::quote;
 use std::borrow::Cow;
 
 const WIRE_VARINT: u32 = 0;
@@ -288,7 +289,7 @@ impl<'a> Reader<'a> {
                 Ok(char::from_u32(0x10000 + ((first - 0xd800) << 10) + (low - 0xdc00)).expect("a pair of surrogates"))
             }
             None => {
-                let text = format!("invalid escape code {} in string", quoted(second));
+                let text = format!("invalid escape code {} in string", quote(second));
                 Err(self.syntax_error(string_start, &text))
             }
         }
@@ -341,29 +342,6 @@ fn hexadecimal(digits: &[u8]) -> Option<u32> {
     // A sign is no digit, though the parser would take it.
     let text = std::str::from_utf8(digits).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_hexdigit()))?;
     u32::from_str_radix(text, 16).ok()
-}
-
-/// Text as Go quotes it, for the few bytes behind a broken escape.
-fn quoted(bytes: &[u8]) -> String {
-    let mut out = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '"' => out.push_str("\\\""),
-                '\\' => out.push_str("\\\\"),
-                '\n' => out.push_str("\\n"),
-                '\r' => out.push_str("\\r"),
-                '\t' => out.push_str("\\t"),
-                '\0'..' ' | '\u{7f}' => out.push_str(&format!("\\x{:02x}", character as u32)),
-                _ => out.push(character),
-            }
-        }
-        for byte in chunk.invalid() {
-            out.push_str(&format!("\\x{byte:02x}"));
-        }
-    }
-    out.push('"');
-    out
 }
 
 /// Writes fields; the lengths of inner messages, which are not known before their ends, are put in at last.

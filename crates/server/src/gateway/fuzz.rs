@@ -2,11 +2,12 @@
 //! again.
 
 use super::decode::decode;
-use super::print::{Html, print};
+use super::print::print;
 use super::scan::{Scanner, Step};
 use quorate_proto::Message;
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, TxnRequest, WatchRequest};
+use quorate_text::json::Escapes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -122,7 +123,7 @@ fn whatever_comes_is_a_message_or_refused() {
                 taken += 1;
                 let shown = value.escape_ascii();
                 assert!(parses(message, &bytes), "{shown}");
-                let printed = print(message, &bytes, Html::Plain).unwrap_or_else(|_| panic!("{shown}"));
+                let printed = print(message, &bytes, Escapes::Required).unwrap_or_else(|_| panic!("{shown}"));
                 assert_eq!(decode(&printed, message).as_ref(), Ok(&bytes), "{shown}");
             }
         }

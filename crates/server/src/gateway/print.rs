@@ -6,18 +6,11 @@
 
 use super::base64;
 use bytes::{Buf, BytesMut};
+use prost::encoding::decode_varint;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
+use quorate_text::json::{Escapes, put_string};
 use std::io::Write;
-
-/// Whether characters that mean something in HTML are escaped, as Go's `encoding/json` does in streams.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Html {
-    /// They stand for themselves.
-    Plain,
-    /// They are escaped.
-    Escaped,
-}
 
 /// The bytes are no message of their type: an error of this program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +24,7 @@ impl From<Malformed> for Status {
 
 /// Prints one message.
 pub(super) struct Printer {
-    html: Html,
+    escapes: Escapes,
     /// Bytes of the message that were taken.
     position: u64,
     /// The beginning of a field whose end did not come yet. At most one string, number or head of a message.
@@ -49,10 +42,10 @@ struct Level {
 
 impl Printer {
     /// For a message of `length` bytes.
-    pub(super) fn new(message: &'static MessageDescriptor, length: u64, html: Html, out: &mut Vec<u8>) -> Self {
+    pub(super) fn new(message: &'static MessageDescriptor, length: u64, escapes: Escapes, out: &mut Vec<u8>) -> Self {
         out.push(b'{');
         let outermost = Level { message, end: length, last: None };
-        let mut printer = Self { html, position: 0, rest: BytesMut::new(), levels: vec![outermost] };
+        let mut printer = Self { escapes, position: 0, rest: BytesMut::new(), levels: vec![outermost] };
         printer.close_levels(out);
         printer
     }
@@ -118,7 +111,7 @@ impl Printer {
                     return Err(Malformed);
                 }
                 begin_value(level, field, out);
-                put_scalar(field, value, content, self.html, out)?;
+                put_scalar(field, value, content, self.escapes, out)?;
             }
             taken += before - rest.len();
             self.position += (before - rest.len()) as u64;
@@ -142,24 +135,17 @@ impl Printer {
 }
 
 /// A whole message.
-pub(super) fn print(message: &'static MessageDescriptor, bytes: &[u8], html: Html) -> Result<Vec<u8>, Malformed> {
+pub(super) fn print(message: &'static MessageDescriptor, bytes: &[u8], escapes: Escapes) -> Result<Vec<u8>, Malformed> {
     let mut out = Vec::with_capacity(bytes.len() * 3 / 2 + 64);
-    let mut printer = Printer::new(message, bytes.len() as u64, html, &mut out);
+    let mut printer = Printer::new(message, bytes.len() as u64, escapes, &mut out);
     printer.push(bytes, &mut out)?;
     if printer.is_done() { Ok(out) } else { Err(Malformed) }
 }
 
 /// A varint; `None`: its end is not there.
 fn varint(bytes: &mut &[u8]) -> Result<Option<u64>, Malformed> {
-    let mut value = 0;
-    for (at, &byte) in bytes.iter().take(10).enumerate() {
-        value |= u64::from(byte & 0x7f) << (7 * at);
-        if byte < 0x80 {
-            *bytes = &bytes[at + 1..];
-            return Ok(Some(value));
-        }
-    }
-    if bytes.len() >= 10 { Err(Malformed) } else { Ok(None) }
+    let is_cut = bytes.len() < 10 && bytes.iter().all(|&byte| byte >= 0x80);
+    if is_cut { Ok(None) } else { decode_varint(bytes).map(Some).map_err(|_| Malformed) }
 }
 
 /// The number that a field is or begins with.
@@ -192,7 +178,7 @@ fn put_scalar(
     field: &FieldDescriptor,
     value: u64,
     content: &[u8],
-    html: Html,
+    escapes: Escapes,
     out: &mut Vec<u8>,
 ) -> Result<(), Malformed> {
     const WRITES: &str = "writing to memory can't fail";
@@ -206,7 +192,7 @@ fn put_scalar(
             Some((_, name)) => write!(out, "\"{name}\"").expect(WRITES),
             None => write!(out, "{}", value as i32).expect(WRITES),
         },
-        FieldKind::String => put_text(std::str::from_utf8(content).map_err(|_| Malformed)?, html, out),
+        FieldKind::String => put_string(out, std::str::from_utf8(content).map_err(|_| Malformed)?.as_bytes(), escapes),
         FieldKind::Bytes => {
             out.push(b'"');
             base64::encode(content, out);
@@ -217,36 +203,12 @@ fn put_scalar(
     Ok(())
 }
 
-/// Appends a string.
-pub(super) fn put_text(text: &str, html: Html, out: &mut Vec<u8>) {
-    out.push(b'"');
-    for character in text.chars() {
-        match character {
-            '"' => out.extend_from_slice(b"\\\""),
-            '\\' => out.extend_from_slice(b"\\\\"),
-            '\u{8}' => out.extend_from_slice(b"\\b"),
-            '\u{c}' => out.extend_from_slice(b"\\f"),
-            '\n' => out.extend_from_slice(b"\\n"),
-            '\r' => out.extend_from_slice(b"\\r"),
-            '\t' => out.extend_from_slice(b"\\t"),
-            '\0'..' ' => put_escape(character, out),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' if html == Html::Escaped => put_escape(character, out),
-            _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
-        }
-    }
-    out.push(b'"');
-}
-
-fn put_escape(character: char, out: &mut Vec<u8>) {
-    write!(out, "\\u{:04x}", u32::from(character)).expect("writing to memory can't fail");
-}
-
 /// A status as JSON: `google.rpc.Status` without details.
-pub(super) fn status_text(status: &Status, html: Html) -> Vec<u8> {
+pub(super) fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
     let mut out = format!("{{\"code\":{}", status.code as u8).into_bytes();
     if !status.message.is_empty() {
         out.extend_from_slice(b",\"message\":");
-        put_text(&status.message, html, &mut out);
+        put_string(&mut out, status.message.as_bytes(), escapes);
     }
     out.push(b'}');
     out
@@ -265,10 +227,10 @@ mod tests {
 
     /// Prints whole and in every cut; all must agree.
     fn check(message: &'static MessageDescriptor, bytes: &[u8], expected: &str) {
-        assert_eq!(String::from_utf8(print(message, bytes, Html::Plain).unwrap()).unwrap(), expected);
+        assert_eq!(String::from_utf8(print(message, bytes, Escapes::Required).unwrap()).unwrap(), expected);
         for size in [1, 2, 3, 7] {
             let mut out = Vec::new();
-            let mut printer = Printer::new(message, bytes.len() as u64, Html::Plain, &mut out);
+            let mut printer = Printer::new(message, bytes.len() as u64, Escapes::Required, &mut out);
             for piece in bytes.chunks(size) {
                 printer.push(piece, &mut out).unwrap();
             }
@@ -346,15 +308,15 @@ mod tests {
         for bytes in
             [&[0x12, 2, 0xff][..], &[0x12, 1, 0xff], &[0x10, 1], &[0x0b], &[0x0a, 5, 8], &[0x0a, 1, 8, 1], &[0xff; 11]]
         {
-            assert_eq!(print(users, bytes, Html::Plain), Err(Malformed), "{bytes:?}");
+            assert_eq!(print(users, bytes, Escapes::Required), Err(Malformed), "{bytes:?}");
         }
     }
 
     #[test]
     fn a_status_is_printed() {
         let status = Status::new(Code::InvalidArgument, "a < \"b\"");
-        assert_eq!(status_text(&status, Html::Plain), br#"{"code":3,"message":"a < \"b\""}"#);
-        assert_eq!(status_text(&status, Html::Escaped), br#"{"code":3,"message":"a \u003c \"b\""}"#);
-        assert_eq!(status_text(&Status::new(Code::Internal, ""), Html::Plain), br#"{"code":13}"#);
+        assert_eq!(status_text(&status, Escapes::Required), br#"{"code":3,"message":"a < \"b\""}"#);
+        assert_eq!(status_text(&status, Escapes::Html), br#"{"code":3,"message":"a \u003c \"b\""}"#);
+        assert_eq!(status_text(&Status::new(Code::Internal, ""), Escapes::Required), br#"{"code":13}"#);
     }
 }

@@ -192,18 +192,7 @@ fn quoted(byte: u8) -> String {
     match byte {
         b'\'' => r"'\''".to_owned(),
         b'"' => "'\"'".to_owned(),
-        b'\\' => r"'\\'".to_owned(),
-        0x07 => r"'\a'".to_owned(),
-        0x08 => r"'\b'".to_owned(),
-        0x0c => r"'\f'".to_owned(),
-        b'\n' => r"'\n'".to_owned(),
-        b'\r' => r"'\r'".to_owned(),
-        b'\t' => r"'\t'".to_owned(),
-        0x0b => r"'\v'".to_owned(),
-        0..0x20 | 0x7f => format!(r"'\x{byte:02x}'"),
-        // The soft hyphen and the no-break space are not printable to Go.
-        0x80..=0xa0 | 0xad => format!(r"'\u{byte:04x}'"),
-        _ => format!("'{}'", char::from(byte)),
+        _ => quorate_text::quote(char::from(byte).to_string().as_bytes()).replace('"', "'"),
     }
 }
 

@@ -7,6 +7,7 @@ use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response, StatusCode, Version};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::refusal;
+use quorate_text::percent::wrong_escape;
 
 /// The refusal of a request without its due form.
 pub(super) fn refuse<B>(request: &Request<B>) -> Option<Response<ReplyBody>> {
@@ -42,7 +43,7 @@ fn failing<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
     let target = request.uri();
     let names_no_path =
         target.scheme().is_none() && target.authority().is_some() && request.method() != Method::CONNECT;
-    if names_no_path || !is_escaped_well(target.path()) {
+    if names_no_path || wrong_escape(target.path().as_bytes()).is_some() {
         return bad("400 Bad Request");
     }
     let expects_more =
@@ -53,13 +54,6 @@ fn failing<B>(request: &Request<B>) -> Option<(StatusCode, &'static str)> {
 /// Generous, as Go is.
 fn may_be_in_host(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!$%&'()*+,-.:;=[]_~".contains(byte)
-}
-
-fn is_escaped_well(path: &str) -> bool {
-    path.split('%').skip(1).all(|behind| {
-        let digits = behind.as_bytes().get(..2);
-        digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
-    })
 }
 
 #[cfg(test)]

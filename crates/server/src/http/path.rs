@@ -4,6 +4,7 @@ use http::header::{HeaderValue, LOCATION};
 use http::{Method, Response, StatusCode};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::content;
+use quorate_text::percent::{AsciiSet, PATH, percent_encode};
 use std::borrow::Cow;
 
 /// The path without empty and dotted elements; `/v3`, whose content is below it, gets its slash.
@@ -32,14 +33,8 @@ pub(super) fn plain(path: &str) -> Cow<'_, str> {
 
 /// Sends the caller to where the path leads.
 pub(super) fn redirect(method: &Method, path: &str, query: &str) -> Response<ReplyBody> {
-    let mut location = String::new();
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!*'()".contains(&byte) {
-            location.push(byte as char);
-        } else {
-            location.push_str(&format!("%{byte:02X}"));
-        }
-    }
+    const ESCAPED: &AsciiSet = &PATH.remove(b'!').remove(b'*').remove(b'\'').remove(b'(').remove(b')');
+    let mut location = percent_encode(path.as_bytes(), ESCAPED).to_string();
     if !query.is_empty() {
         location.push('?');
         location.push_str(query);

@@ -2,6 +2,7 @@
 
 use super::media;
 use http::Method;
+use quorate_text::percent::{PATH, percent_decode, percent_encode, wrong_escape};
 
 /// The media type of a body that is a form.
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -94,26 +95,11 @@ fn unescape(text: &[u8], is_query: bool) -> Result<Vec<u8>, String> {
     if memchr::memchr2(b'%', if is_query { b'+' } else { b'%' }, text).is_none() {
         return Ok(text.to_vec());
     }
-    let mut out = Vec::with_capacity(text.len());
-    let mut at = 0;
-    while let Some(&byte) = text.get(at) {
-        at += 1;
-        match byte {
-            b'%' => {
-                let digits = text.get(at..at + 2).filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-                let value = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
-                let Some(value) = value else {
-                    let shown = String::from_utf8_lossy(&text[at - 1..text.len().min(at + 2)]).into_owned();
-                    return Err(format!("invalid URL escape {}", super::json::quoted(&shown)));
-                };
-                out.push(value);
-                at += 2;
-            }
-            b'+' if is_query => out.push(b' '),
-            byte => out.push(byte),
-        }
+    if let Some(wrong) = wrong_escape(text) {
+        return Err(format!("invalid URL escape {}", super::json::quoted(&String::from_utf8_lossy(wrong))));
     }
-    Ok(out)
+    let spaced: Vec<u8> = text.iter().map(|&byte| if is_query && byte == b'+' { b' ' } else { byte }).collect();
+    Ok(percent_decode(&spaced).collect())
 }
 
 /// A path as it is meant; `None` when it cannot be read.
@@ -123,15 +109,7 @@ pub(super) fn unescape_path(path: &str) -> Option<Vec<u8>> {
 
 /// A path as it is written.
 pub(super) fn escape_path(path: &[u8]) -> String {
-    let mut out = String::with_capacity(path.len());
-    for &byte in path {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            out.push(byte.into());
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    percent_encode(path, PATH).to_string()
 }
 
 #[cfg(test)]

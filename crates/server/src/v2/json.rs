@@ -2,49 +2,13 @@
 
 use bytes::Bytes;
 use quorate_store::v2::{Event, Fault, Image, KEYS};
+use quorate_text::json::Escapes;
+use quorate_text::time_text;
 use std::io::Write as _;
 
-const NS_PER_S: i64 = 1_000_000_000;
-
-/// Whether a byte stands for itself.
-const fn is_plain(byte: u8) -> bool {
-    (byte >= 0x20) & (byte < 0x80) & (byte != b'"') & (byte != b'\\') & (byte != b'<') & (byte != b'>') & (byte != b'&')
-}
-
-/// Appends a string. Bytes that are no text become U+FFFD each.
+/// A string as etcd 3.4 writes it.
 pub(super) fn put_string(out: &mut Vec<u8>, text: &[u8]) {
-    out.push(b'"');
-    // Most texts are plain throughout, which is seen many bytes at a time. Else they go in runs: every character that is not
-    // plain consists of such bytes only.
-    if text.iter().fold(true, |all, &byte| all & is_plain(byte)) {
-        out.extend_from_slice(text);
-    } else {
-        for run in text.chunk_by(|&left, &right| is_plain(left) == is_plain(right)) {
-            if is_plain(run[0]) { out.extend_from_slice(run) } else { put_escaped(out, run) }
-        }
-    }
-    out.push(b'"');
-}
-
-fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
-    for chunk in text.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            match character {
-                '"' => out.extend_from_slice(b"\\\""),
-                '\\' => out.extend_from_slice(b"\\\\"),
-                '\n' => out.extend_from_slice(b"\\n"),
-                '\r' => out.extend_from_slice(b"\\r"),
-                '\t' => out.extend_from_slice(b"\\t"),
-                '\0'..='\u{1f}' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                    let _ = write!(out, "\\u{:04x}", u32::from(character));
-                }
-                _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
-            }
-        }
-        for _ in chunk.invalid() {
-            out.extend_from_slice(b"\\ufffd");
-        }
-    }
+    quorate_text::json::put_string(out, text, Escapes::OldGo);
 }
 
 /// A string as Go's `%q` writes plain text.
@@ -88,7 +52,7 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
     }
     if let Some(expiration_ns) = image.expiration_ns {
         field(out, "expiration");
-        let _ = write!(out, "\"{}\"", time(expiration_ns));
+        let _ = write!(out, "\"{}\"", time_text(expiration_ns));
     }
     if image.ttl_s != 0 {
         field(out, "ttl");
@@ -158,28 +122,6 @@ pub(super) fn cause(fault: &Fault) -> &[u8] {
     shown(&fault.cause)
 }
 
-/// RFC 3339 in UTC, the fraction without zeros at its end.
-pub(super) fn time(since_1970_ns: i64) -> String {
-    let (seconds, ns) = (since_1970_ns.div_euclid(NS_PER_S), since_1970_ns.rem_euclid(NS_PER_S));
-    let (days, second) = (seconds.div_euclid(86_400), seconds.rem_euclid(86_400));
-    // Days since 0000-03-01, so that a leap day ends its year.
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted.div_euclid(146_097), shifted.rem_euclid(146_097));
-    let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    let mut text =
-        format!("{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}", second / 3_600, second / 60 % 60, second % 60);
-    if ns > 0 {
-        text.push_str(format!(".{ns:09}").trim_end_matches('0'));
-    }
-    text.push('Z');
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,10 +138,10 @@ mod tests {
 
     #[test]
     fn times_lose_their_last_zeros() {
-        assert_eq!(time(0), "1970-01-01T00:00:00Z");
-        assert_eq!(time(951_782_400_120_000_000), "2000-02-29T00:00:00.12Z");
-        assert_eq!(time(1_795_285_516_159_408_010), "2026-11-21T18:25:16.15940801Z");
-        assert_eq!(time(-1), "1969-12-31T23:59:59.999999999Z");
+        assert_eq!(time_text(0), "1970-01-01T00:00:00Z");
+        assert_eq!(time_text(951_782_400_120_000_000), "2000-02-29T00:00:00.12Z");
+        assert_eq!(time_text(1_795_285_516_159_408_010), "2026-11-21T18:25:16.15940801Z");
+        assert_eq!(time_text(-1), "1969-12-31T23:59:59.999999999Z");
     }
 
     #[test]

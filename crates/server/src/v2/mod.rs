@@ -40,7 +40,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
@@ -239,11 +239,6 @@ fn set_cluster_id(surface: &ClientSurface, response: &mut Response<ReplyBody>) {
 /// The clock that times to live are counted by, ns since 1970.
 fn now_ns(backend: &Backend) -> i64 {
     backend.cluster_clock().now_ns(Instant::now())
-}
-
-fn since_1970_ns(time: SystemTime) -> i64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! `/v2/stats`: what a member counts. A follower's latency is that of the probes that members send each other.
 
-use super::{JSON, check_method, json, message, since_1970_ns};
+use super::{JSON, check_method, message};
 use crate::api::ClientSurface;
 use http::{Method, Response, StatusCode};
 use quorate_member::metrics::Rate;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::content;
 use quorate_text::duration_text;
+use quorate_text::{since_1970_ns, time_text};
 use serde_json::json;
 use std::fmt::Write as _;
 
@@ -60,9 +61,9 @@ fn own(surface: &ClientSurface) -> String {
          \"sendAppendRequestCnt\":{}{}}}",
         json!(identity.name),
         identity.member_id,
-        json::time(since_1970_ns(view.started)),
+        time_text(since_1970_ns(view.started)),
         duration_text(view.leader_since.elapsed().unwrap_or_default()),
-        json::time(since_1970_ns(view.leader_since)),
+        time_text(since_1970_ns(view.leader_since)),
         metrics.appends_received.messages.get(),
         rates("recv", received),
         metrics.appends_sent.messages.get(),

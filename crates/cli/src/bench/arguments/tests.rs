@@ -114,10 +114,10 @@ fn the_end_and_the_pace() {
 
 #[test]
 fn durations() {
-    for (text, ms) in [("5ms", 5), ("2s", 2_000), ("1.5m", 90_000), ("1h", 3_600_000)] {
+    for (text, ms) in [("5ms", 5), ("2s", 2_000), ("1.5m", 90_000), ("1m30s", 90_000), ("1h", 3_600_000)] {
         assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
     }
-    for text in ["", "s", "5", "5d", "1m30s", "-5s", "1.2.3s", "99999999999h", "0.1ms"] {
+    for text in ["", "s", "5", "5d", "-5s", "1.2.3s", "99999999999h", "0.1ms"] {
         assert!(parse_duration(text).is_err(), "{text}");
     }
 }

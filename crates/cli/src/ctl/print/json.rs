@@ -11,6 +11,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 
 use super::{Reply, header_of};
 use quorate_text::duration_text;
+use quorate_text::json::{Escapes, put_string};
 
 /// Renders a reply, with its line feed. `hex` counts for members and their IDs only, as in etcdctl.
 pub(super) fn render(reply: Reply<'_>, hex: bool) -> String {
@@ -189,26 +190,10 @@ fn base64_text(bytes: &[u8]) -> String {
     format!("\"{}\"", STANDARD.encode(bytes))
 }
 
-/// A string; Go escapes what has a meaning in HTML as well.
 fn text(value: &str) -> String {
-    let mut quoted = String::from("\"");
-    for character in value.chars() {
-        match character {
-            '"' => quoted.push_str("\\\""),
-            '\\' => quoted.push_str("\\\\"),
-            '\n' => quoted.push_str("\\n"),
-            '\r' => quoted.push_str("\\r"),
-            '\t' => quoted.push_str("\\t"),
-            '\x08' => quoted.push_str("\\b"),
-            '\x0c' => quoted.push_str("\\f"),
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..' ' => {
-                quoted.push_str(&format!("\\u{:04x}", u32::from(character)));
-            }
-            other => quoted.push(other),
-        }
-    }
-    quoted.push('"');
-    quoted
+    let mut quoted = Vec::new();
+    put_string(&mut quoted, value.as_bytes(), Escapes::Html);
+    String::from_utf8(quoted).expect("JSON is UTF-8")
 }
 
 fn header_fields(object: Object, header: &Option<pb::ResponseHeader>, ids: Ids) -> Object {
