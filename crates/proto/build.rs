@@ -103,7 +103,11 @@ fn put_message(table: &mut String, scope: &str, message: &prost_types::Descripto
             field.label() == Label::Repeated,
         )?;
     }
-    writeln!(table, "] }};")
+    writeln!(table, "] }};")?;
+    // prost writes this one abbreviation in another way.
+    let path = full_name.replace('.', "::").replace("KV", "Kv");
+    let descriptor = format!("const DESCRIPTOR: &MessageDescriptor = &{};", constant(&full_name));
+    writeln!(table, "impl Described for crate::{path} {{ {descriptor} }}")
 }
 
 /// Which fields of a message are messages, by their numbers.

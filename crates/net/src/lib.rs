@@ -9,6 +9,7 @@ pub mod connection;
 #[path = "../../../fuzz/mutate.rs"]
 mod fuzz_mutate;
 pub mod grpc;
+pub mod json;
 pub mod listen;
 pub mod load;
 pub mod method;

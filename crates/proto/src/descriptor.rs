@@ -59,4 +59,10 @@ pub struct EnumDescriptor {
     pub values: &'static [(i32, &'static str)],
 }
 
+/// A generated message of the client API.
+pub trait Described: prost::Message {
+    /// Its fields.
+    const DESCRIPTOR: &MessageDescriptor;
+}
+
 include!(concat!(env!("OUT_DIR"), "/descriptors.rs"));

@@ -1,6 +1,5 @@
 //! From a request to its answer: finding the method, making the call, writing what it gave.
 
-use super::print::{Malformed, Printer, print, status_text};
 use super::requests::{Messages, Taken, Values};
 use super::{decode, metadata};
 use crate::api::{ClientSurface, LARGE_BYTES, Reply, Stopping, call};
@@ -16,6 +15,7 @@ use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::room::Room;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::json::{Malformed, Printer, print, status_text};
 use quorate_net::method::{Kind, Method};
 use quorate_net::reply::JSON;
 use quorate_net::routes;

@@ -31,13 +31,6 @@ pub(super) fn decode(text: &[u8], out: &mut Vec<u8>) -> Option<()> {
     engine.decode_vec(digits, out).ok()
 }
 
-/// Appends `bytes` in the standard alphabet, padded.
-pub(super) fn encode(bytes: &[u8], out: &mut Vec<u8>) {
-    let start = out.len();
-    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
-    STANDARD_PADDED.encode_slice(bytes, &mut out[start..]).expect("there is room for it");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -93,7 +86,7 @@ mod tests {
         for length in 0..50u8 {
             let bytes: Vec<u8> = (0..length).map(|at| at.wrapping_mul(97).wrapping_add(length)).collect();
             let mut text = Vec::new();
-            encode(&bytes, &mut text);
+            text.extend(STANDARD_PADDED.encode(&bytes).bytes());
             assert_eq!(text.len() % 4, 0);
             assert_eq!(decoded(std::str::from_utf8(&text).unwrap()), Some(bytes));
         }

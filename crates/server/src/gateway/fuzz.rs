@@ -2,8 +2,8 @@
 //! again.
 
 use super::decode::decode;
-use super::print::print;
 use super::scan::{Scanner, Step};
+use quorate_net::json::print;
 use quorate_proto::Message;
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, TxnRequest, WatchRequest};

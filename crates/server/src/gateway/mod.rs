@@ -11,7 +11,6 @@ mod decode;
 mod fuzz;
 mod integer;
 mod metadata;
-mod print;
 mod requests;
 mod scan;
 pub(crate) mod socket;

@@ -37,7 +37,7 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let deadline = client.command_deadline();
     let reply = client.call(pb::LeaseRevokeRequest { id: lease }, deadline).await;
     let reply = reply.map_err(|error| Failure::new(failure::SERVER, format!("failed to revoke lease ({error})")))?;
-    printer.print(Reply::LeaseRevoke { lease, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }
 
 /// `lease timetolive`

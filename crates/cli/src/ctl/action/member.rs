@@ -63,8 +63,9 @@ pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
     let deadline = client.command_deadline();
-    let reply = client.call(pb::MemberPromoteRequest { id: member }, deadline).await?;
-    printer.print(Reply::MemberPromote { member, reply: &reply })
+    let pb::MemberPromoteResponse { header, members } =
+        client.call(pb::MemberPromoteRequest { id: member }, deadline).await?;
+    printer.print(Reply::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
 
 /// `member remove`
@@ -72,8 +73,9 @@ pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
     let deadline = client.command_deadline();
-    let reply = client.call(pb::MemberRemoveRequest { id: member }, deadline).await?;
-    printer.print(Reply::MemberRemove { member, reply: &reply })
+    let pb::MemberRemoveResponse { header, members } =
+        client.call(pb::MemberRemoveRequest { id: member }, deadline).await?;
+    printer.print(Reply::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
 
 /// `member update`
@@ -86,8 +88,9 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     check_urls(&peer_ur_ls)?;
     let deadline = client.command_deadline();
-    let reply = client.call(pb::MemberUpdateRequest { id: member, peer_ur_ls }, deadline).await?;
-    printer.print(Reply::MemberUpdate { member, reply: &reply })
+    let pb::MemberUpdateResponse { header, members } =
+        client.call(pb::MemberUpdateRequest { id: member, peer_ur_ls }, deadline).await?;
+    printer.print(Reply::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 
 fn member_word(run: &Invocation) -> Result<u64, Failure> {

@@ -191,7 +191,8 @@ impl Replacement {
 
     async fn remove(&mut self) -> Result<(), Failure> {
         let reply = self.change(pb::MemberRemoveRequest { id: self.id }).await?;
-        self.printer.print(Reply::MemberRemove { member: self.id, reply: &reply })
+        let list = pb::MemberListResponse { header: reply.header, members: reply.members };
+        self.printer.print(Reply::MemberChanged(self.id, "removed from", &list))
     }
 
     /// The new member has its vote. The old one goes by the same change, of which the second half may still be under way. If it
@@ -202,8 +203,7 @@ impl Replacement {
         loop {
             let list = self.look_patiently().await?;
             if list.members.iter().all(|member| member.id != self.id) {
-                let reply = pb::MemberRemoveResponse { header: list.header, members: list.members };
-                return self.printer.print(Reply::MemberRemove { member: self.id, reply: &reply });
+                return self.printer.print(Reply::MemberChanged(self.id, "removed from", &list));
             }
             if Instant::now() < until {
                 sleep(LOOK_INTERVAL).await;

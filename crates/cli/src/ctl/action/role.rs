@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::ctl::client::check_names;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
-use crate::ctl::print::Reply;
+use crate::ctl::print::{Reply, simple};
 use quorate_store::range::prefix_end;
 use quorate_text::flags::Values;
 use quorate_text::word;
@@ -20,7 +20,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
     let reply = client.call_patiently(pb::AuthRoleAddRequest { name: role.clone() }).await?;
-    printer.print(Reply::RoleAdd { role: &role, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Role {role} created")))
 }
 
 /// `role delete`
@@ -29,7 +29,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
     let reply = client.call_patiently(pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
-    printer.print(Reply::RoleDelete { role: &role, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Role {role} deleted")))
 }
 
 /// `role get`
@@ -70,7 +70,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     check_names(&[&role])?;
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::RoleGrant { role: &role, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Role {role} updated")))
 }
 
 /// `role revoke-permission`
@@ -79,18 +79,18 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::arguments(message));
     };
-    let typed_key = word::bytes(key);
-    let (key, range_end) = range(&run.values, key, range_end.first())?;
+    let (first, range_end) = range(&run.values, key, range_end.first())?;
+    let what = match &range_end[..] {
+        b"" => format!("key {key}"),
+        end => format!("range {}", word::from_bytes(&simple::range(&word::bytes(key), end))),
+    };
     let role = role.clone();
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
-    let request = pb::AuthRoleRevokePermissionRequest {
-        role: role.clone(),
-        key: key.into(),
-        range_end: range_end.clone().into(),
-    };
+    let request =
+        pb::AuthRoleRevokePermissionRequest { role: role.clone(), key: first.into(), range_end: range_end.into() };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::RoleRevoke { role: &role, key: &typed_key, range_end: &range_end, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
 }
 
 fn role_word(run: &Invocation, name: &str) -> Result<String, Failure> {

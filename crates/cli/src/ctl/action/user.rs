@@ -37,7 +37,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let options = Some(UserAddOptions { no_password });
     let request = pb::AuthUserAddRequest { name: user.clone(), password, options, ..Default::default() };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::UserAdd { user: &user, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("User {user} created")))
 }
 
 /// `user delete`
@@ -49,7 +49,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     check_names(&[&user])?;
     let reply = client.call_patiently(pb::AuthUserDeleteRequest { name: user.clone() }).await?;
-    printer.print(Reply::UserDelete { user: &user, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("User {user} deleted")))
 }
 
 /// `user get`
@@ -95,7 +95,7 @@ pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> 
     check_names(&[&user, &password])?;
     let request = pb::AuthUserChangePasswordRequest { name: user, password, ..Default::default() };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::UserChangePassword(&reply))
+    printer.print(Reply::Done(reply.header, "Password updated"))
 }
 
 /// `user grant-role`
@@ -109,7 +109,7 @@ pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
     check_names(&[&user, &role])?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::UserGrantRole { user: &user, role: &role, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Role {role} is granted to user {user}")))
 }
 
 /// `user revoke-role`
@@ -123,5 +123,5 @@ pub(crate) async fn revoke_role(mut run: Invocation) -> Result<(), Failure> {
     check_names(&[&user, &role])?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
     let reply = client.call_patiently(request).await?;
-    printer.print(Reply::UserRevokeRole { user: &user, role: &role, reply: &reply })
+    printer.print(Reply::Done(reply.header, &format!("Role {role} is revoked from user {user}")))
 }

@@ -7,7 +7,7 @@ use quorate_proto::authpb::permission;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{KeyValue, event::EventType};
 
-use super::{Reply, header_of};
+use super::Reply;
 use quorate_text::{duration_text, lease_text, quote};
 
 /// Renders a reply; None where etcdctl has no such form of it.
@@ -76,7 +76,8 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
             let roles: String = reply.roles.iter().map(|role| format!(" {}", quote(role.as_bytes()))).collect();
             lines.text.push_str(&format!("\"Roles\" :{roles}\n"));
         }
-        other => lines.header(header_of(other).filter(|_| !matches!(reply, Reply::MoveLeader { .. }))?),
+        Reply::Done(header, _) => lines.header(&header),
+        _ => return None,
     }
     Some(lines.text)
 }

@@ -5,7 +5,7 @@
 
 mod fields;
 mod json;
-mod simple;
+pub(crate) mod simple;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
@@ -13,7 +13,7 @@ mod tests;
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use quorate_proto::Message;
+use quorate_proto::descriptor::{Described, MessageDescriptor};
 use quorate_proto::etcdserverpb as pb;
 
 use super::client::WatchReply;
@@ -76,10 +76,6 @@ pub(crate) enum Reply<'reply> {
     Txn(&'reply pb::TxnResponse),
     Watch(&'reply WatchReply),
     LeaseGrant(&'reply pb::LeaseGrantResponse),
-    LeaseRevoke {
-        lease: i64,
-        reply: &'reply pb::LeaseRevokeResponse,
-    },
     LeaseKeepAlive(&'reply pb::LeaseKeepAliveResponse),
     LeaseTimeToLive {
         with_keys: bool,
@@ -91,18 +87,10 @@ pub(crate) enum Reply<'reply> {
         name: &'reply str,
         reply: &'reply pb::MemberAddResponse,
     },
-    MemberRemove {
-        member: u64,
-        reply: &'reply pb::MemberRemoveResponse,
-    },
-    MemberUpdate {
-        member: u64,
-        reply: &'reply pb::MemberUpdateResponse,
-    },
-    MemberPromote {
-        member: u64,
-        reply: &'reply pb::MemberPromoteResponse,
-    },
+    /// A reply with nothing but its header, and the line that the simple form shows for it.
+    Done(Option<pb::ResponseHeader>, &'reply str),
+    /// A member that was "removed from", "updated in" or "promoted in" the cluster. The three replies have the fields of a list.
+    MemberChanged(u64, &'reply str, &'reply pb::MemberListResponse),
     MemberList(&'reply pb::MemberListResponse),
     MoveLeader {
         leader: u64,
@@ -117,53 +105,16 @@ pub(crate) enum Reply<'reply> {
         reply: &'reply pb::DowngradeResponse,
     },
     AuthStatus(&'reply pb::AuthStatusResponse),
-    UserAdd {
-        user: &'reply str,
-        reply: &'reply pb::AuthUserAddResponse,
-    },
     UserGet {
         user: &'reply str,
         reply: &'reply pb::AuthUserGetResponse,
     },
     UserList(&'reply pb::AuthUserListResponse),
-    UserDelete {
-        user: &'reply str,
-        reply: &'reply pb::AuthUserDeleteResponse,
-    },
-    UserChangePassword(&'reply pb::AuthUserChangePasswordResponse),
-    UserGrantRole {
-        user: &'reply str,
-        role: &'reply str,
-        reply: &'reply pb::AuthUserGrantRoleResponse,
-    },
-    UserRevokeRole {
-        user: &'reply str,
-        role: &'reply str,
-        reply: &'reply pb::AuthUserRevokeRoleResponse,
-    },
-    RoleAdd {
-        role: &'reply str,
-        reply: &'reply pb::AuthRoleAddResponse,
-    },
     RoleGet {
         role: &'reply str,
         reply: &'reply pb::AuthRoleGetResponse,
     },
     RoleList(&'reply pb::AuthRoleListResponse),
-    RoleDelete {
-        role: &'reply str,
-        reply: &'reply pb::AuthRoleDeleteResponse,
-    },
-    RoleGrant {
-        role: &'reply str,
-        reply: &'reply pb::AuthRoleGrantPermissionResponse,
-    },
-    RoleRevoke {
-        role: &'reply str,
-        key: &'reply [u8],
-        range_end: &'reply [u8],
-        reply: &'reply pb::AuthRoleRevokePermissionResponse,
-    },
 }
 
 /// Shows replies.
@@ -195,7 +146,7 @@ impl Printer {
             Format::Json => Some(json::render(reply, self.hex).into_bytes()),
             Format::Fields => fields::render(reply, self.hex).map(String::into_bytes),
             Format::Table => table::render(reply).map(String::into_bytes),
-            Format::Protobuf => protobuf(reply),
+            Format::Protobuf => message(reply).map(|(_, bytes)| bytes),
         };
         rendered.ok_or_else(|| {
             Failure::new(failure::FEATURE, format!("{} not supported as output format", self.format.name()))
@@ -214,65 +165,38 @@ pub(crate) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     })
 }
 
-/// The message as it came over the wire. Of a lease's replies etcdctl writes the header only, and so does this.
-fn protobuf(reply: Reply<'_>) -> Option<Vec<u8>> {
-    let header = |header: &Option<pb::ResponseHeader>| header.as_ref().map(Message::encode_to_vec).unwrap_or_default();
+/// The message as it came over the wire, with its type. Of a lease's replies etcdctl takes the header only, and so does this.
+fn message(reply: Reply<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
+    fn of<M: Described>(message: &M) -> (&'static MessageDescriptor, Vec<u8>) {
+        (M::DESCRIPTOR, message.encode_to_vec())
+    }
     Some(match reply {
-        Reply::Get(reply) => reply.encode_to_vec(),
-        Reply::Put(reply) => reply.encode_to_vec(),
-        Reply::Delete(reply) => reply.encode_to_vec(),
-        Reply::Txn(reply) => reply.encode_to_vec(),
+        Reply::Get(reply) => of(reply),
+        Reply::Put(reply) => of(reply),
+        Reply::Delete(reply) => of(reply),
+        Reply::Txn(reply) => of(reply),
         Reply::Watch(reply) => {
             // As in etcd's client, a watch that was never made has an empty one.
             let (header, events) = (Some(reply.header.unwrap_or_default()), reply.events.clone());
             let (canceled, compact_revision) = (reply.ended.is_some(), reply.compact_revision);
-            pb::WatchResponse { header, events, canceled, compact_revision, ..Default::default() }.encode_to_vec()
+            of(&pb::WatchResponse { header, events, canceled, compact_revision, ..Default::default() })
         }
-        Reply::LeaseGrant(reply) => header(&reply.header),
-        Reply::LeaseRevoke { reply, .. } => reply.encode_to_vec(),
-        Reply::LeaseKeepAlive(reply) => header(&reply.header),
-        Reply::LeaseTimeToLive { reply, .. } => header(&reply.header),
-        Reply::LeaseList(reply) => header(&reply.header),
-        Reply::AlarmList(reply) => reply.encode_to_vec(),
-        Reply::MemberAdd { reply, .. } => reply.encode_to_vec(),
-        Reply::MemberRemove { reply, .. } => reply.encode_to_vec(),
-        Reply::MemberUpdate { reply, .. } => reply.encode_to_vec(),
-        Reply::MemberPromote { reply, .. } => reply.encode_to_vec(),
-        Reply::MemberList(reply) => reply.encode_to_vec(),
-        Reply::MoveLeader { reply, .. } => reply.encode_to_vec(),
+        Reply::LeaseGrant(reply) => of(&reply.header.unwrap_or_default()),
+        Reply::LeaseKeepAlive(reply) => of(&reply.header.unwrap_or_default()),
+        Reply::LeaseTimeToLive { reply, .. } => of(&reply.header.unwrap_or_default()),
+        Reply::LeaseList(reply) => of(&reply.header.unwrap_or_default()),
+        // All such replies have the same bytes.
+        Reply::Done(header, _) => of(&pb::LeaseRevokeResponse { header }),
+        Reply::AlarmList(reply) => of(reply),
+        Reply::MemberAdd { reply, .. } => of(reply),
+        Reply::MemberChanged(.., reply) | Reply::MemberList(reply) => of(reply),
+        Reply::MoveLeader { reply, .. } => of(reply),
         Reply::EndpointHealth(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => return None,
-        Reply::Downgrade { reply, .. } => reply.encode_to_vec(),
-        Reply::AuthStatus(reply) => reply.encode_to_vec(),
-        Reply::UserAdd { reply, .. } => reply.encode_to_vec(),
-        Reply::UserGet { reply, .. } => reply.encode_to_vec(),
-        Reply::UserList(reply) => reply.encode_to_vec(),
-        Reply::UserDelete { reply, .. } => reply.encode_to_vec(),
-        Reply::UserChangePassword(reply) => reply.encode_to_vec(),
-        Reply::UserGrantRole { reply, .. } => reply.encode_to_vec(),
-        Reply::UserRevokeRole { reply, .. } => reply.encode_to_vec(),
-        Reply::RoleAdd { reply, .. } => reply.encode_to_vec(),
-        Reply::RoleGet { reply, .. } => reply.encode_to_vec(),
-        Reply::RoleList(reply) => reply.encode_to_vec(),
-        Reply::RoleDelete { reply, .. } => reply.encode_to_vec(),
-        Reply::RoleGrant { reply, .. } => reply.encode_to_vec(),
-        Reply::RoleRevoke { reply, .. } => reply.encode_to_vec(),
-    })
-}
-
-/// The header of a reply that consists of nothing else worth showing.
-fn header_of(reply: Reply<'_>) -> Option<&Option<pb::ResponseHeader>> {
-    Some(match reply {
-        Reply::LeaseRevoke { reply, .. } => &reply.header,
-        Reply::MoveLeader { reply, .. } => &reply.header,
-        Reply::UserAdd { reply, .. } => &reply.header,
-        Reply::UserDelete { reply, .. } => &reply.header,
-        Reply::UserChangePassword(reply) => &reply.header,
-        Reply::UserGrantRole { reply, .. } => &reply.header,
-        Reply::UserRevokeRole { reply, .. } => &reply.header,
-        Reply::RoleAdd { reply, .. } => &reply.header,
-        Reply::RoleDelete { reply, .. } => &reply.header,
-        Reply::RoleGrant { reply, .. } => &reply.header,
-        Reply::RoleRevoke { reply, .. } => &reply.header,
-        _ => return None,
+        Reply::Downgrade { reply, .. } => of(reply),
+        Reply::AuthStatus(reply) => of(reply),
+        Reply::UserGet { reply, .. } => of(reply),
+        Reply::UserList(reply) => of(reply),
+        Reply::RoleGet { reply, .. } => of(reply),
+        Reply::RoleList(reply) => of(reply),
     })
 }

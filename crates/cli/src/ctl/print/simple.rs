@@ -25,7 +25,6 @@ pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> 
         Reply::LeaseGrant(reply) => {
             output.line(&format!("lease {} granted with TTL({}s)", lease_text(reply.id), reply.ttl));
         }
-        Reply::LeaseRevoke { lease, .. } => output.line(&format!("lease {} revoked", lease_text(lease))),
         Reply::LeaseKeepAlive(reply) => {
             output.line(&format!("lease {} keepalived with TTL({})", lease_text(reply.id), reply.ttl));
         }
@@ -40,9 +39,8 @@ pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> 
             }
         }
         Reply::MemberAdd { name, reply } => output.member_add(name, reply),
-        Reply::MemberRemove { member, reply } => output.member_changed(member, "removed from", &reply.header),
-        Reply::MemberUpdate { member, reply } => output.member_changed(member, "updated in", &reply.header),
-        Reply::MemberPromote { member, reply } => output.member_changed(member, "promoted in", &reply.header),
+        Reply::Done(_, line) => output.line(line),
+        Reply::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
         Reply::MemberList(reply) => reply.members.iter().for_each(|each| output.cells(&table::member_row(each))),
         Reply::MoveLeader { leader, target, .. } => {
             output.line(&format!("Leadership transferred from {leader:x} to {target:x}"));
@@ -61,23 +59,14 @@ pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> 
             output.line(&format!("Authentication Status: {}", reply.enabled));
             output.line(&format!("AuthRevision: {}", reply.auth_revision));
         }
-        Reply::UserAdd { user, .. } => output.line(&format!("User {user} created")),
         Reply::UserGet { user, reply } => {
             output.line(&format!("User: {user}"));
             let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
             output.line(&format!("Roles:{roles}"));
         }
         Reply::UserList(reply) => reply.users.iter().for_each(|user| output.line(user)),
-        Reply::UserDelete { user, .. } => output.line(&format!("User {user} deleted")),
-        Reply::UserChangePassword(_) => output.line("Password updated"),
-        Reply::UserGrantRole { user, role, .. } => output.line(&format!("Role {role} is granted to user {user}")),
-        Reply::UserRevokeRole { user, role, .. } => output.line(&format!("Role {role} is revoked from user {user}")),
-        Reply::RoleAdd { role, .. } => output.line(&format!("Role {role} created")),
         Reply::RoleGet { role, reply } => output.role(role, reply),
         Reply::RoleList(reply) => reply.roles.iter().for_each(|role| output.line(role)),
-        Reply::RoleDelete { role, .. } => output.line(&format!("Role {role} deleted")),
-        Reply::RoleGrant { role, .. } => output.line(&format!("Role {role} updated")),
-        Reply::RoleRevoke { role, key, range_end, .. } => output.role_revoked(role, key, range_end),
     }
     output.bytes
 }
@@ -225,19 +214,10 @@ impl Output {
         }
         self.line("");
     }
-
-    fn role_revoked(&mut self, role: &str, key: &[u8], range_end: &[u8]) {
-        let what = match range_end {
-            b"" => [b"key ", key].concat(),
-            range_end => [b"range ".to_vec(), range(key, range_end)].concat(),
-        };
-        let end = format!(" is revoked from role {role}");
-        self.raw_line(&[b"Permission of ".as_slice(), &what, end.as_bytes()].concat());
-    }
 }
 
 /// A range of keys, with its end unless it has none.
-fn range(key: &[u8], range_end: &[u8]) -> Vec<u8> {
+pub(crate) fn range(key: &[u8], range_end: &[u8]) -> Vec<u8> {
     if range_end == b"\0" {
         [b"[", key, b", <open ended>"].concat()
     } else {

@@ -1,5 +1,6 @@
 //! What each form looks like, held against lines that etcdctl 3.7.4 printed of the same replies.
 
+use quorate_proto::Message;
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::mvccpb::{Event, KeyValue};
 

@@ -15,11 +15,10 @@ use quorate_folder::reading_disk::ReadingFile;
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 use quorate_text::{hex, is_printable, quote, word};
 use sha2::{Digest, Sha256};
-use std::ffi::OsStr;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::ops::RangeBounds;
-use std::os::unix::{ffi::OsStrExt, fs::OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 
 const fn format_flag(name: &'static str) -> Flag {
     Flag::new(name, Kind::Text, "How bytes are printed: auto, ascii-encoded, hex, bytes or redacted")
@@ -135,7 +134,7 @@ fn format(name: &str) -> Result<Format, Failure> {
         "auto" => |bytes| printable(bytes).map_or_else(|| hex(bytes), str::to_owned),
         "ascii-encoded" => quote,
         "hex" => hex,
-        "bytes" => |bytes| crate::argument(OsStr::from_bytes(bytes)),
+        "bytes" => word::from_bytes,
         "redacted" => |bytes| format!("<redacted len:{} sha256:{:x}>", bytes.len(), Sha256::digest(bytes)),
         _ => return Err(Failure::new(format!("unsupported format: {}", quote(&word::bytes(name))))),
     })

@@ -1,20 +1,20 @@
-//! A message's bytes into JSON, as Go's `protojson` writes it with proto names and without empty fields.
+//! A message's bytes into JSON, with proto names and without empty fields: for the gateway and for `ctl -w json`.
 //!
 //! The message may come in pieces: what is complete is printed at once, so a large answer is never whole in memory. Fields
 //! are printed in the order in which they come, which for answers of this server is the order of their declaration; items of
 //! a repeated field come in one run.
 
-use super::base64;
+use crate::grpc::status::{Code, Status};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::{Buf, BytesMut};
 use prost::encoding::decode_varint;
-use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
 use quorate_text::json::{Escapes, put_string};
 use std::io::Write;
 
 /// The bytes are no message of their type: an error of this program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub struct Malformed;
 
 impl From<Malformed> for Status {
     fn from(_: Malformed) -> Self {
@@ -23,8 +23,9 @@ impl From<Malformed> for Status {
 }
 
 /// Prints one message.
-pub(super) struct Printer {
+pub struct Printer {
     escapes: Escapes,
+    numbers: Numbers,
     /// Bytes of the message that were taken.
     position: u64,
     /// The beginning of a field whose end did not come yet. At most one string, number or head of a message.
@@ -42,21 +43,22 @@ struct Level {
 
 impl Printer {
     /// For a message of `length` bytes.
-    pub(super) fn new(message: &'static MessageDescriptor, length: u64, escapes: Escapes, out: &mut Vec<u8>) -> Self {
+    pub fn new(message: &'static MessageDescriptor, length: u64, escapes: Escapes, out: &mut Vec<u8>) -> Self {
         out.push(b'{');
         let outermost = Level { message, end: length, last: None };
-        let mut printer = Self { escapes, position: 0, rest: BytesMut::new(), levels: vec![outermost] };
+        let mut printer =
+            Self { escapes, numbers: Numbers::Gateway, position: 0, rest: BytesMut::new(), levels: vec![outermost] };
         printer.close_levels(out);
         printer
     }
 
     /// Whether all of it is printed.
-    pub(super) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.levels.is_empty()
     }
 
     /// Prints what `piece` completes. Nothing may follow the message's end.
-    pub(super) fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
+    pub fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         if self.rest.is_empty() {
             let taken = self.take_fields(piece, out)?;
             self.rest.extend_from_slice(&piece[taken..]);
@@ -111,7 +113,7 @@ impl Printer {
                     return Err(Malformed);
                 }
                 begin_value(level, field, out);
-                put_scalar(field, value, content, self.escapes, out)?;
+                put_scalar(field, value, content, self.escapes, self.numbers, out)?;
             }
             taken += before - rest.len();
             self.position += (before - rest.len()) as u64;
@@ -135,7 +137,7 @@ impl Printer {
 }
 
 /// A whole message.
-pub(super) fn print(message: &'static MessageDescriptor, bytes: &[u8], escapes: Escapes) -> Result<Vec<u8>, Malformed> {
+pub fn print(message: &'static MessageDescriptor, bytes: &[u8], escapes: Escapes) -> Result<Vec<u8>, Malformed> {
     let mut out = Vec::with_capacity(bytes.len() * 3 / 2 + 64);
     let mut printer = Printer::new(message, bytes.len() as u64, escapes, &mut out);
     printer.push(bytes, &mut out)?;
@@ -179,6 +181,7 @@ fn put_scalar(
     value: u64,
     content: &[u8],
     escapes: Escapes,
+    numbers: Numbers,
     out: &mut Vec<u8>,
 ) -> Result<(), Malformed> {
     const WRITES: &str = "writing to memory can't fail";
@@ -186,6 +189,13 @@ fn put_scalar(
         FieldKind::Bool => out.extend_from_slice(if value == 0 { b"false" } else { b"true" }),
         FieldKind::Int32 => write!(out, "{}", value as i32).expect(WRITES),
         FieldKind::Uint32 => write!(out, "{}", value as u32).expect(WRITES),
+        FieldKind::Uint64 if numbers == Numbers::HexIds && matches!(field.name, "cluster_id" | "member_id" | "ID") => {
+            write!(out, "\"{value:x}\"").expect(WRITES)
+        }
+        FieldKind::Uint64 if numbers != Numbers::Gateway => write!(out, "{value}").expect(WRITES),
+        FieldKind::Int64 | FieldKind::Enum(_) if numbers != Numbers::Gateway => {
+            write!(out, "{}", value as i64).expect(WRITES)
+        }
         FieldKind::Int64 => write!(out, "\"{}\"", value as i64).expect(WRITES),
         FieldKind::Uint64 => write!(out, "\"{value}\"").expect(WRITES),
         FieldKind::Enum(names) => match names.values.iter().find(|(number, _)| *number == value as i32) {
@@ -195,7 +205,9 @@ fn put_scalar(
         FieldKind::String => put_string(out, std::str::from_utf8(content).map_err(|_| Malformed)?.as_bytes(), escapes),
         FieldKind::Bytes => {
             out.push(b'"');
-            base64::encode(content, out);
+            let start = out.len();
+            out.resize(start + content.len().div_ceil(3) * 4, 0);
+            STANDARD.encode_slice(content, &mut out[start..]).expect("there is room for it");
             out.push(b'"');
         }
         FieldKind::Message(_) => return Err(Malformed),
@@ -204,7 +216,7 @@ fn put_scalar(
 }
 
 /// A status as JSON: `google.rpc.Status` without details.
-pub(super) fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
+pub fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
     let mut out = format!("{{\"code\":{}", status.code as u8).into_bytes();
     if !status.message.is_empty() {
         out.extend_from_slice(b",\"message\":");
@@ -212,6 +224,25 @@ pub(super) fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
     }
     out.push(b'}');
     out
+}
+
+/// How numbers of 64 bits and enumerations are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Numbers {
+    /// As `protojson` does: in quotes, and by name.
+    Gateway,
+    /// As etcdctl does: as numbers.
+    Bare,
+    /// The same, with the ids of clusters and members as hexadecimal strings.
+    HexIds,
+}
+
+/// A message that this process encoded, as etcdctl prints it.
+pub fn tool_text(message: &'static MessageDescriptor, bytes: &[u8], numbers: Numbers) -> String {
+    let mut out = Vec::new();
+    let mut printer = Printer { numbers, ..Printer::new(message, bytes.len() as u64, Escapes::Html, &mut out) };
+    printer.push(bytes, &mut out).expect("the message is of this type");
+    String::from_utf8(out).expect("JSON is UTF-8")
 }
 
 #[cfg(test)]
