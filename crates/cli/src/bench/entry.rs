@@ -9,7 +9,6 @@ use super::report;
 use super::run;
 use super::{bulk, compare};
 use anyhow::Context;
-use std::io::Write;
 
 const MEASURED: i32 = 0;
 const FAILED: i32 = 1;
@@ -84,6 +83,5 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
 }
 
 fn write_out(text: &str) -> anyhow::Result<()> {
-    let mut stdout = std::io::stdout().lock();
-    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).context("writing the result")
+    crate::output::write(text.as_bytes()).context("writing the result")
 }

@@ -22,7 +22,6 @@ mod exchange;
 mod fan_out;
 mod figures;
 mod histogram;
-mod interrupt;
 mod payload;
 mod progress;
 mod report;

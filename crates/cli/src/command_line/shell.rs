@@ -24,7 +24,7 @@ const SHELLS: [(&str, Shell); 4] =
     [("bash", Shell::Bash), ("zsh", Shell::Zsh), ("fish", Shell::Fish), ("powershell", Shell::Posh)];
 
 /// The command `completion` of a tool, but for its place among the others.
-pub(crate) const fn completion<Action>(action: Action) -> Command<Action> {
+pub(crate) const fn completion<Action: Copy>(action: Action) -> Command<Action> {
     // Field by field because a destructor for `Action` cannot run in a constant.
     let mut command = Command::leaf("completion [bash|zsh|fish|powershell]", "Generate completion script", action);
     command.long = EXPLANATION;

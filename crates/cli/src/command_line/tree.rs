@@ -60,26 +60,13 @@ impl<Action> Command<Action> {
     }
 
     /// A command that does something.
-    pub(crate) const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Self {
-        // Written out because a destructor for `Action` cannot run in a constant.
-        Self {
-            usage,
-            aliases: &[],
-            short,
-            long: "",
-            examples: "",
-            lesson: "",
-            usage_names_all: false,
-            group: "",
-            flags: &[],
-            words: Hint::Anything,
-            inherited: &[],
-            shows_inherited: true,
-            children: &[],
-            is_own: false,
-            helps_briefly: false,
-            action: Some(action),
-        }
+    pub(crate) const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Self
+    where
+        Action: Copy,
+    {
+        let mut leaf = Self::parent(usage, short, &[]);
+        leaf.action = Some(action);
+        leaf
     }
 
     /// The word it is called by.

@@ -28,6 +28,11 @@ impl Invocation {
         &self.values.words
     }
 
+    /// The words of a command that takes a fixed number of them; `refusal` is the error for another number.
+    pub(crate) fn exactly<const N: usize>(&self, refusal: &str) -> Result<[String; N], Failure> {
+        self.words().to_vec().try_into().map_err(|_| Failure::arguments(refusal))
+    }
+
     /// Reads the global flags.
     ///
     /// # Errors

@@ -1,11 +1,11 @@
 //! Failures of a command: what is shown and with which code the process ends.
 //!
-//! Not here: deciding that something failed. The invariant: the codes are etcdctl's; scripts tell by them whether to
+//! Not here: deciding that something failed. The invariant: the codes are those of etcd's tools; scripts tell by them whether to
 //! try again.
 
 use std::fmt;
 
-/// The server refused, or could not be asked in time.
+/// The server refused, could not be asked in time, or the work on files failed.
 pub(crate) const SERVER: i32 = 1;
 /// No client could be made: no endpoint, or the login failed.
 pub(crate) const CONNECTION: i32 = 2;
@@ -37,6 +37,11 @@ impl Failure {
     /// The words of the command line are wrong.
     pub(crate) fn arguments(message: impl Into<String>) -> Self {
         Self::new(ARGUMENTS, message)
+    }
+
+    /// The command could not be done.
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self::new(SERVER, message)
     }
 
     /// The input cannot be read.

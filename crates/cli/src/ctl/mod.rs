@@ -8,7 +8,7 @@ mod action;
 mod advice;
 pub(crate) mod client;
 mod entry;
-mod failure;
+pub(crate) mod failure;
 pub(crate) mod print;
 mod settings;
 mod tree;
@@ -16,3 +16,5 @@ mod tree;
 pub(crate) use action::{interrupt, password};
 pub use entry::main;
 pub(crate) use entry::manual_pages;
+
+pub(crate) use action::interrupt::interrupted;

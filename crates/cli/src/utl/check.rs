@@ -1,8 +1,8 @@
 //! `check`: whether a data folder is sound.
 
-use super::failure::Failure;
 use super::folders::{folders, path};
-use super::output::Form;
+use crate::ctl::failure::Failure;
+use crate::ctl::print::Format;
 use quorate_folder::check::{Report, check as check_folder};
 use quorate_folder::layout::Folders;
 use quorate_text::flags::Values;
@@ -15,14 +15,14 @@ pub(super) fn check(values: &Values) -> Result<(), Failure> {
         [word] if !values.is_given("data-dir") => folder = Folders { data: path(word), ..folder },
         _ => return Err(Failure::arguments("check takes one data folder")),
     }
-    let form = Form::read(values.text("write-out"))?;
+    let form = Format::read(values.text("write-out"))?;
     let report = check_folder(&folder)?;
     match form {
-        Form::Json => println!("{}", json_text(&report)),
-        Form::Simple => print!("{}", simple_text(&report, &folder.data.display().to_string())),
-        _ => return Err(Failure::feature("check writes simple or json")),
+        Format::Json => println!("{}", json_text(&report)),
+        Format::Simple => print!("{}", simple_text(&report, &folder.data.display().to_string())),
+        _ => return Err(Failure::new(crate::ctl::failure::FEATURE, "check writes simple or json")),
     }
-    if report.findings.is_empty() { Ok(()) } else { Err(Failure::shown()) }
+    if report.findings.is_empty() { Ok(()) } else { Err(Failure::failed("")) }
 }
 
 fn simple_text(report: &Report, folder: &str) -> String {

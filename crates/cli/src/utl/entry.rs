@@ -3,11 +3,12 @@
 //! Not here: how words are read (`command_line`), the tree of commands (`tree`), what they do.
 
 use super::backup;
-use super::failure::Failure;
 use super::tree::{Action, ROOT};
 use crate::command_line::select::{Refusal, Selection, help_topic, select, usage_for};
 use crate::command_line::tree::Command;
 use crate::command_line::{Called, complete, manual, shell};
+use crate::ctl::client::API_VERSION;
+use crate::ctl::failure::Failure;
 use quorate_text::flags::Values;
 
 pub(super) const OWN_PROGRAM: &str = "quorate utl";
@@ -58,7 +59,7 @@ fn run(
             if program == OWN_PROGRAM {
                 println!("quorate version: {}", env!("CARGO_PKG_VERSION"));
             }
-            println!("etcdutl version: 3.7.4\nAPI version: 3.7");
+            println!("etcdutl version: {}\nAPI version: {API_VERSION}", quorate_net::version::ETCD);
             0
         }
         Action::Completion => match shell::write(&values.words, program) {

@@ -3,9 +3,9 @@
 //! Invariant: on a folder of ours they change nothing, say why, and succeed, so that scripts go on; on a real etcd's
 //! folder they refuse and say what to do.
 
-use super::failure::Failure;
 use super::folders::{io_text, path};
 use super::log;
+use crate::ctl::failure::Failure;
 use quorate_folder::layout::Folders;
 use quorate_text::flags::Values;
 
@@ -38,7 +38,7 @@ fn look(values: &Values) -> Found {
 
 pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
     let failed = |reason: &str| {
-        Err(Failure::new(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
+        Err(Failure::failed(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
     };
     match look(values) {
         Found::Ours => {
@@ -68,9 +68,9 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
     }
     let is_newest = STORAGE_VERSIONS.contains(&(major, minor));
     match look(values) {
-        Found::Ours | Found::Etcds if (major, minor) > STORAGE_VERSIONS[1] => {
-            Err(Failure::new(format!("cannot create migration plan: version \"{major}.{minor}.0\" is not supported")))
-        }
+        Found::Ours | Found::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(format!(
+            "cannot create migration plan: version \"{major}.{minor}.0\" is not supported"
+        ))),
         Found::Ours if is_newest => {
             let version: [(&str, serde_json::Value); 1] = [("storage-version", target.into())];
             log::info("etcdutl/migrate_command.go:138", "storage version up-to-date", &version);
@@ -83,9 +83,9 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
             );
             Ok(())
         }
-        Found::Etcds => Err(Failure::new(
+        Found::Etcds => Err(Failure::failed(
             "this is a folder of etcd: use etcd's own etcdutl on it, or `import` it into one of Quorate's",
         )),
-        Found::Neither(reason) => Err(Failure::new(reason)),
+        Found::Neither(reason) => Err(Failure::failed(reason)),
     }
 }

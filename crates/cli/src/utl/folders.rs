@@ -1,6 +1,6 @@
 //! Flags that name folders and clusters, as values; refusals in the words of these tools.
 
-use super::failure::Failure;
+use crate::ctl::failure::Failure;
 use crate::new_member;
 pub(super) use crate::new_member::{folders, folders_text, next_step, path};
 use quorate_folder::initial_cluster::NewCluster;
@@ -8,7 +8,7 @@ use quorate_text::flags::Values;
 
 /// The cluster that the flags of a restore describe.
 pub(super) fn cluster(values: &Values) -> Result<NewCluster, Failure> {
-    new_member::cluster(values).map_err(Failure::new)
+    new_member::cluster(values).map_err(Failure::failed)
 }
 
 /// `--bump-revision`, which goes with `--mark-compacted` only.
@@ -27,5 +27,5 @@ pub(super) fn io_text(what: &str, path: &str, error: &std::io::Error) -> String 
 
 /// Refuses a file that is not there.
 pub(super) fn ensure_file(word: &str) -> Result<(), Failure> {
-    std::fs::metadata(path(word)).map(drop).map_err(|error| Failure::new(io_text("stat", word, &error)))
+    std::fs::metadata(path(word)).map(drop).map_err(|error| Failure::failed(io_text("stat", word, &error)))
 }

@@ -1,18 +1,19 @@
 //! `hashkv`.
 
-use super::failure::Failure;
 use super::folders::ensure_file;
-use super::output::{self, Form};
+use super::output;
 use super::snapshot::open_sound;
+use crate::ctl::failure::Failure;
+use crate::ctl::print::Format;
 use quorate_backend::hash::hash_kv;
 use quorate_text::flags::Values;
 
 pub(super) fn hash(values: &Values) -> Result<(), Failure> {
     let file = &values.words[0];
-    let form = Form::read(values.text("write-out"))?;
+    let form = Format::read(values.text("write-out"))?;
     ensure_file(file)?;
     let reader = open_sound(file)?;
-    let hash = hash_kv(&reader, values.int("rev")).map_err(|error| Failure::new(error.to_string()))?;
+    let hash = hash_kv(&reader, values.int("rev")).map_err(|error| Failure::failed(error.to_string()))?;
     print!("{}", output::hash(hash, form)?);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `import`: the data folder of a stopped etcd into a new one of ours.
 
-use super::failure::Failure;
 use super::folders::{cluster, folders, next_step, path, revision_bump};
+use crate::ctl::failure::Failure;
 use crate::progress::Progress;
 use quorate_folder::import::import as import_folder;
 use quorate_proto::quoratepb::V2Record;

@@ -9,7 +9,6 @@ mod bbolt;
 mod check;
 mod entry;
 mod etcd_only;
-mod failure;
 mod folders;
 mod hash;
 mod import;

@@ -2,36 +2,13 @@
 //!
 //! Not here: what is answered. The invariant: every form is etcdutl's, byte for byte.
 
-use super::failure::Failure;
+use crate::ctl::failure::Failure;
+use crate::ctl::print::Format;
 use crate::ctl::print::table::draw;
 use quorate_backend::hash::FileHash;
 use quorate_backend::status::Status;
 use quorate_text::size_text;
 use serde_json::Value;
-
-/// What `--write-out` names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
-    Simple,
-    Fields,
-    Json,
-    Protobuf,
-    Table,
-}
-
-impl Form {
-    /// Reads the flag.
-    pub(super) fn read(text: &str) -> Result<Self, Failure> {
-        match text {
-            "simple" => Ok(Self::Simple),
-            "fields" => Ok(Self::Fields),
-            "json" => Ok(Self::Json),
-            "protobuf" => Ok(Self::Protobuf),
-            "table" => Ok(Self::Table),
-            _ => Err(Failure::feature("unsupported output format")),
-        }
-    }
-}
 
 /// An answer in all its forms.
 struct Answer<'a> {
@@ -43,23 +20,25 @@ struct Answer<'a> {
 }
 
 impl Answer<'_> {
-    fn render(&self, form: Form) -> Result<String, Failure> {
+    fn render(&self, form: Format) -> Result<String, Failure> {
         Ok(match form {
-            Form::Simple => format!("{}\n", self.cells.join(", ")),
-            Form::Fields => self.fields.iter().map(|(name, value)| format!("\"{name}\" : {value}\n")).collect(),
-            Form::Json => {
+            Format::Simple => format!("{}\n", self.cells.join(", ")),
+            Format::Fields => self.fields.iter().map(|(name, value)| format!("\"{name}\" : {value}\n")).collect(),
+            Format::Json => {
                 let pairs: Vec<String> =
                     self.json.iter().map(|(name, value)| format!("{}:{value}", Value::from(*name))).collect();
                 format!("{{{}}}\n", pairs.join(","))
             }
-            Form::Protobuf => return Err(Failure::feature("protobuf not supported as output format")),
-            Form::Table => draw(self.heading, std::slice::from_ref(&self.cells)),
+            Format::Protobuf => {
+                return Err(Failure::new(crate::ctl::failure::FEATURE, "protobuf not supported as output format"));
+            }
+            Format::Table => draw(self.heading, std::slice::from_ref(&self.cells)),
         })
     }
 }
 
 /// A file's figures.
-pub(super) fn status(status: &Status, form: Form) -> Result<String, Failure> {
+pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
     let Status { hash, revision, total_keys, total_bytes, version } = status;
     Answer {
         heading: &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"],
@@ -89,7 +68,7 @@ pub(super) fn status(status: &Status, form: Form) -> Result<String, Failure> {
 }
 
 /// A file's HashKV.
-pub(super) fn hash(hash: FileHash, form: Form) -> Result<String, Failure> {
+pub(super) fn hash(hash: FileHash, form: Format) -> Result<String, Failure> {
     let FileHash { hash, hash_revision, compact_revision } = hash;
     let texts = [hash.to_string(), hash_revision.to_string(), compact_revision.to_string()];
     let names = ["Hash", "Hash revision", "Compact revision"];
@@ -120,7 +99,7 @@ mod tests {
             version: "3.7.0".to_owned(),
         };
         let check = |form: &str, expected: &str| {
-            let form = Form::read(form).expect("known");
+            let form = Format::read(form).expect("known");
             assert_eq!(status(&sample, form).as_deref().unwrap_or_else(|failure| &failure.message), expected);
         };
         check("simple", "b9d5bb81, 7, 1, 20 kB, 3.7.0\n");
@@ -141,6 +120,6 @@ mod tests {
              │ b9d5bb81 │        7 │          1 │      20 kB │   3.7.0 │\n\
              └──────────┴──────────┴────────────┴────────────┴─────────┘\n",
         );
-        assert_eq!(Form::read("bogus"), Err(Failure::feature("unsupported output format")));
+        assert_eq!(Format::read("bogus"), Err(Failure::new(crate::ctl::failure::FEATURE, "unsupported output format")));
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: what would be lost is shown first, and nothing is made unless somebody agreed.
 
-use super::failure::Failure;
 use super::folders::{folders, folders_text, path};
+use crate::ctl::failure::Failure;
 use crate::progress::Progress;
 use quorate_folder::build::ensure_vacant;
 use quorate_folder::initial_cluster::NewCluster;
@@ -37,18 +37,18 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
         old_urls.join(",")
     };
     if urls.is_empty() {
-        return Err(Failure::new(
+        return Err(Failure::failed(
             "which member this was is not known any more: give --initial-advertise-peer-urls (and --name)",
         ));
     }
     let members: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
     let token = values.text("initial-cluster-token");
-    let cluster = NewCluster::parse(&members.join(","), token, &name, &urls).map_err(Failure::new)?;
+    let cluster = NewCluster::parse(&members.join(","), token, &name, &urls).map_err(Failure::failed)?;
     let folders = folders(values, &format!("{name}.recovered"));
     ensure_vacant(&folders)?;
     print!("{}", outlook_text(&survivor.outlook(), revision_bump));
     if !values.is_set("yes") && !is_agreed(&folders)? {
-        return Err(Failure::new("nothing was made"));
+        return Err(Failure::failed("nothing was made"));
     }
     let mut progress = Progress::new("records");
     let built = survivor.recover(&folders, &cluster, revision_bump, &mut |count| progress.tell(count))?;
@@ -110,12 +110,12 @@ fn outlook_text(outlook: &Outlook, revision_bump: u64) -> String {
 
 fn is_agreed(folders: &Folders) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::new("nobody to ask: say --yes to go on"));
+        return Err(Failure::failed("nobody to ask: say --yes to go on"));
     }
     print!("Make a new cluster of one member in {}? [y/N] ", folders.data.display());
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).map_err(|error| Failure::new(error.to_string()))?;
+    std::io::stdin().lock().read_line(&mut answer).map_err(|error| Failure::failed(error.to_string()))?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 

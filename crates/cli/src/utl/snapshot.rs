@@ -1,10 +1,11 @@
 //! `snapshot status` and `snapshot restore`.
 
 use super::entry::OWN_PROGRAM;
-use super::failure::Failure;
 use super::folders::{cluster, ensure_file, folders, io_text, next_step, path, revision_bump};
 use super::log;
-use super::output::{self, Form};
+use super::output;
+use crate::ctl::failure::Failure;
+use crate::ctl::print::Format;
 use crate::progress::Progress;
 use quorate_backend::bbolt::Reader;
 use quorate_backend::status::status as status_of;
@@ -24,11 +25,11 @@ const MARKING: &str = "snapshot/v3_snapshot.go:404";
 
 /// Opens a backend file and looks at every page.
 pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
-    let file = ReadingFile::open(&path(word)).map_err(|error| Failure::new(io_text("open", word, &error)))?;
-    let reader = Reader::open(file).map_err(|error| Failure::new(error.to_string()))?;
+    let file = ReadingFile::open(&path(word)).map_err(|error| Failure::failed(io_text("open", word, &error)))?;
+    let reader = Reader::open(file).map_err(|error| Failure::failed(error.to_string()))?;
     reader
         .check()
-        .map_err(|error| Failure::new(format!("snapshot file integrity check failed. 1 errors found.\n{error}")))?;
+        .map_err(|error| Failure::failed(format!("snapshot file integrity check failed. 1 errors found.\n{error}")))?;
     Ok(reader)
 }
 
@@ -37,11 +38,11 @@ pub(super) fn status(values: &Values) -> Result<(), Failure> {
         return Err(Failure::arguments("snapshot status requires exactly one argument"));
     };
     ensure_file(file)?;
-    let form = Form::read(values.text("write-out"))?;
+    let form = Format::read(values.text("write-out"))?;
     let reader = open_sound(file)?;
     let mut progress = Progress::new("records");
     let status =
-        status_of(&reader, &mut |count| progress.tell(count)).map_err(|error| Failure::new(error.to_string()))?;
+        status_of(&reader, &mut |count| progress.tell(count)).map_err(|error| Failure::failed(error.to_string()))?;
     drop(progress);
     print!("{}", output::status(&status, form)?);
     Ok(())
@@ -76,7 +77,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     info(RESTORING, "restoring snapshot", &fields);
     let check = if values.is_set("skip-hash-check") { HashCheck::Skipped } else { HashCheck::Required };
     if let Err(error) = std::fs::File::open(path(file)) {
-        return Err(Failure::new(io_text("open", file, &error)));
+        return Err(Failure::failed(io_text("open", file, &error)));
     }
     let mut progress = Progress::new("records");
     let built = restore_file(&path(file), &folders, &cluster, check, revision_bump, &mut |count| progress.tell(count))?;

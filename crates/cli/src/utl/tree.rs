@@ -2,10 +2,10 @@
 //!
 //! Not here: what they do. The invariant: names and texts of commands that etcdutl has are etcdutl's.
 
-use super::failure::Failure;
 use super::{bbolt, check, etcd_only, hash, import, recover, snapshot};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
+use crate::ctl::failure::Failure;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 

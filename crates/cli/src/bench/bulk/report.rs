@@ -5,9 +5,9 @@
 use super::arguments::Plan;
 use super::chores::{self, Figure};
 use crate::bench::compare::Spread;
-use crate::bench::interrupt::interrupted;
 use crate::bench::progress::Progress;
 use crate::bench::table::Table;
+use crate::ctl::interrupted;
 use anyhow::{Context, bail};
 use quorate_text::counted;
 use serde_json::{Value, json};

@@ -6,9 +6,9 @@
 use super::cluster::{Cluster, Recipe};
 use super::comparison::{Comparison, Sample, Usage};
 use super::plan::{Pair, Plan, Sides};
-use crate::bench::interrupt::interrupted;
 use crate::bench::progress::Progress;
 use crate::bench::run::{Measurement, measure, prepare};
+use crate::ctl::interrupted;
 use anyhow::{Context, bail};
 
 /// Runs the whole plan.

@@ -8,17 +8,15 @@ use crate::ctl::entry::{Invocation, finish};
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use crate::ctl::{settings, tree};
+use quorate_net::version::ETCD;
 use quorate_text::flags::Flag;
-
-/// The etcd release that this tool equals.
-pub(crate) const ETCD_VERSION: &str = "3.7.4";
 
 /// `version`
 pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
     if run.program == tree::OWN_PROGRAM {
         write_out(format!("quorate version: {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     }
-    write_out(format!("etcdctl version: {ETCD_VERSION}\nAPI version: {API_VERSION}\n").as_bytes())
+    write_out(format!("etcdctl version: {ETCD}\nAPI version: {API_VERSION}\n").as_bytes())
 }
 
 /// `options`

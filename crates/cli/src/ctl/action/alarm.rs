@@ -11,20 +11,15 @@ use crate::ctl::print::Reply;
 
 /// `alarm list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("alarm list command accepts no arguments"));
-    }
+    let [] = run.exactly("alarm list command accepts no arguments")?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await?;
+    let reply = client.ask(request(AlarmAction::Get, pb::AlarmMember::default())).await?;
     printer.print(Reply::AlarmList(&reply))
 }
 
 /// `alarm disarm`
 pub(crate) async fn disarm(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("alarm disarm command accepts no arguments"));
-    }
+    let [] = run.exactly("alarm disarm command accepts no arguments")?;
     let (mut client, printer) = run.client().await?;
     let deadline = client.command_deadline();
     let raised = client.call(request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await?;

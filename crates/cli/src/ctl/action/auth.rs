@@ -14,16 +14,15 @@ const ROOT_LACKS_ROLE: &str = "etcdserver: root user does not have root role";
 
 /// `auth status`
 pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
-    no_words(&run, "status")?;
+    let [] = run.exactly("auth status command does not accept any arguments")?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(pb::AuthStatusRequest {}, deadline).await?;
+    let reply = client.ask(pb::AuthStatusRequest {}).await?;
     printer.print(Reply::AuthStatus(&reply))
 }
 
 /// `auth enable`
 pub(crate) async fn enable(mut run: Invocation) -> Result<(), Failure> {
-    no_words(&run, "enable")?;
+    let [] = run.exactly("auth enable command does not accept any arguments")?;
     let (mut client, _) = run.client().await?;
     let deadline = client.command_deadline();
     match client.call(pb::AuthEnableRequest {}, deadline).await {
@@ -45,16 +44,8 @@ async fn give_root_its_role(client: &mut Client, deadline: Deadline) -> Result<(
 
 /// `auth disable`
 pub(crate) async fn disable(mut run: Invocation) -> Result<(), Failure> {
-    no_words(&run, "disable")?;
+    let [] = run.exactly("auth disable command does not accept any arguments")?;
     let (mut client, _) = run.client().await?;
-    let deadline = client.command_deadline();
-    client.call(pb::AuthDisableRequest {}, deadline).await?;
+    client.ask(pb::AuthDisableRequest {}).await?;
     write_out(b"Authentication Disabled\n")
-}
-
-fn no_words(run: &Invocation, name: &str) -> Result<(), Failure> {
-    if run.words().is_empty() {
-        return Ok(());
-    }
-    Err(Failure::arguments(format!("auth {name} command does not accept any arguments")))
 }

@@ -43,8 +43,7 @@ async fn ask(mut run: Invocation, request: BackupRequest) -> Result<(), Failure>
         return Err(Failure::arguments("this command takes no arguments"));
     }
     let (mut client, _) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(request, deadline).await?;
+    let reply = client.ask(request).await?;
     write_out(told(&reply).as_bytes())?;
     match reply.state.and_then(|state| state.mark) {
         Some(mark) if !mark.problem.is_empty() => {

@@ -39,7 +39,6 @@ fn version(run: &Invocation) -> Result<String, Failure> {
 async fn ask(mut run: Invocation, action: DowngradeAction, name: &str, version: String) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     check_names(&[&version])?;
-    let deadline = client.command_deadline();
-    let reply = client.call(pb::DowngradeRequest { action: action.into(), version }, deadline).await?;
+    let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
     printer.print(Reply::Downgrade { action: name, reply: &reply })
 }

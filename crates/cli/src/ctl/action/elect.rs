@@ -3,12 +3,12 @@
 //! Not here: how turns are kept (`queue`). The invariant: a leader that ends by itself has resigned.
 
 use quorate_proto::etcdserverpb::RangeResponse;
-use quorate_store::queue::{Observer, Place, Queue};
+use quorate_store::queue::{Observer, Queue};
 use quorate_text::word;
 
 use super::interrupt::Interrupt;
-use super::lock::{SESSION_TTL_SECONDS, canceled};
-use super::queue::{await_turn, leave};
+use super::lock::{SESSION_TTL_SECONDS, canceled, hold};
+use super::queue::await_turn;
 use crate::ctl::client::{Client, Session};
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
@@ -49,7 +49,7 @@ async fn campaign(mut client: Client, printer: Printer, name: &str, proposal: &s
     };
     let result = match turn {
         Ok(Some((place, own))) => match printer.print(Reply::Get(&own)) {
-            Ok(()) => serve(&mut client, &mut session, &mut interrupt, &place).await,
+            Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
         Ok(None) => Err(expired()),
@@ -58,19 +58,6 @@ async fn campaign(mut client: Client, printer: Printer, name: &str, proposal: &s
     // The lease ends by itself if this fails.
     let _ = session.close().await;
     result
-}
-
-/// Leads until interrupted.
-async fn serve(
-    client: &mut Client,
-    session: &mut Session,
-    interrupt: &mut Interrupt,
-    place: &Place,
-) -> Result<(), Failure> {
-    tokio::select! {
-        () = interrupt.wait() => Ok(leave(client, place).await?),
-        () = session.lost() => Err(expired()),
-    }
 }
 
 fn expired() -> Failure {

@@ -34,8 +34,7 @@ async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<Str
     }
     let client = Client::new(settings).await;
     let mut client = client.map_err(|failure| Failure::new(failure::SERVER, failure.message))?;
-    let deadline = client.command_deadline();
-    let members = client.call(pb::MemberListRequest { linearizable: true }, deadline).await.map_err(|error| {
+    let members = client.ask(pb::MemberListRequest { linearizable: true }).await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
         Failure::new(failure::SERVER, message)
     })?;
@@ -57,8 +56,7 @@ async fn ask<Request: Call>(
     request: Request,
 ) -> Result<Request::Reply, Failure> {
     let mut client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await?;
-    let deadline = client.command_deadline();
-    Ok(client.call(request, deadline).await?)
+    Ok(client.ask(request).await?)
 }
 
 /// `endpoint health`

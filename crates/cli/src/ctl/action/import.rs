@@ -118,8 +118,7 @@ async fn ended(done: oneshot::Receiver<anyhow::Result<Built>>) -> Failure {
 
 /// Counts changes of users and roles; 0: the server does not say.
 async fn user_revision(client: &mut Client) -> Result<u64, Failure> {
-    let deadline = client.command_deadline();
-    Ok(client.call(pb::AuthStatusRequest {}, deadline).await?.auth_revision)
+    Ok(client.ask(pb::AuthStatusRequest {}).await?.auth_revision)
 }
 
 /// A snapshot in a file that goes with it.
@@ -224,23 +223,20 @@ impl Import {
 
     /// The newest revision, asked of a quorum.
     async fn newest(&mut self) -> Result<i64, Failure> {
-        let deadline = self.client.command_deadline();
         let any = pb::RangeRequest { key: ALL.into(), count_only: true, ..Default::default() };
-        Ok(self.client.call(any, deadline).await?.header.unwrap_or_default().revision)
+        Ok(self.client.ask(any).await?.header.unwrap_or_default().revision)
     }
 
     /// Learns the times of new leases, so that few are left to be asked about at the end.
     async fn refresh_leases(&mut self) -> Result<(), Failure> {
-        let deadline = self.client.command_deadline();
         let ids: BTreeSet<i64> =
-            self.client.call(pb::LeaseLeasesRequest {}, deadline).await?.leases.iter().map(|lease| lease.id).collect();
+            self.client.ask(pb::LeaseLeasesRequest {}).await?.leases.iter().map(|lease| lease.id).collect();
         self.leases.retain(|id, _| ids.contains(id));
         let new: Vec<i64> = ids.into_iter().filter(|id| !self.leases.contains_key(id)).collect();
         let client = &self.client;
         let ask = |id: i64| async move {
             let mut client = client.clone();
-            let deadline = client.command_deadline();
-            let reply = client.call(pb::LeaseTimeToLiveRequest { id, keys: false }, deadline).await;
+            let reply = client.ask(pb::LeaseTimeToLiveRequest { id, keys: false }).await;
             reply.map(|reply| (id, reply.granted_ttl))
         };
         let asked: Vec<_> = stream::iter(new).map(ask).buffer_unordered(LEASES_ASKED_MAX).collect().await;
@@ -257,9 +253,8 @@ impl Import {
     /// The revision up to which history is compacted; 0: nothing is. All new members must learn the same.
     async fn compacted(&self) -> Result<i64, Failure> {
         let mut client = self.client.clone();
-        let deadline = client.command_deadline();
         let oldest = pb::RangeRequest { key: ALL.into(), revision: 1, count_only: true, ..Default::default() };
-        match client.call(oldest, deadline).await {
+        match client.ask(oldest).await {
             Ok(_) => return Ok(0),
             Err(error) if error.is_of_compaction() => {}
             Err(error) => return Err(error.into()),

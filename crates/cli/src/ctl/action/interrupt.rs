@@ -36,3 +36,12 @@ impl Interrupt {
         self.terminate.recv().await;
     }
 }
+
+/// Returns when the process was asked to end.
+pub(crate) async fn interrupted() {
+    match Interrupt::listen() {
+        Ok(mut interrupt) => interrupt.wait().await,
+        // Without a handler the signals end the process by themselves.
+        Err(_) => std::future::pending().await,
+    }
+}

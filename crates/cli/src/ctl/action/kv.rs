@@ -215,8 +215,7 @@ pub(crate) enum ValueSource {
 pub(crate) async fn put(mut run: Invocation) -> Result<(), Failure> {
     let request = put_request(&run.values, ValueSource::StandardInput)?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(request, deadline).await?;
+    let reply = client.ask(request).await?;
     printer.print(Reply::Put(&reply))
 }
 
@@ -263,8 +262,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let request = delete_request(&run.values)?;
     allow_second_thoughts(&run.values);
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(request, deadline).await?;
+    let reply = client.ask(request).await?;
     printer.print(Reply::Delete(&reply))
 }
 

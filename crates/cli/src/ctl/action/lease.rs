@@ -24,8 +24,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     let [ttl] = run.words() else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
     let ttl = parse_int(ttl, 10).map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(pb::LeaseGrantRequest { ttl, id: 0 }, deadline).await;
+    let reply = client.ask(pb::LeaseGrantRequest { ttl, id: 0 }).await;
     let reply = reply.map_err(|error| Failure::new(failure::SERVER, format!("failed to grant lease ({error})")))?;
     printer.print(Reply::LeaseGrant(&reply))
 }
@@ -34,8 +33,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let lease = lease_word(&run, "lease revoke command needs 1 argument")?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(pb::LeaseRevokeRequest { id: lease }, deadline).await;
+    let reply = client.ask(pb::LeaseRevokeRequest { id: lease }).await;
     let reply = reply.map_err(|error| Failure::new(failure::SERVER, format!("failed to revoke lease ({error})")))?;
     printer.print(Reply::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }

@@ -31,8 +31,7 @@ impl Live {
         let prefix = word::bytes(prefix);
         let range =
             pb::RangeRequest { range_end: prefix_end(&prefix).into(), key: prefix.into(), ..Default::default() };
-        let deadline = client.command_deadline();
-        let read = client.call(range.clone(), deadline).await?;
+        let read = client.ask(range.clone()).await?;
         let watch = watch_after(&client, &range, &read);
         Ok((Self { client, range, known: by_key(&read), watch }, read))
     }

@@ -36,7 +36,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     };
     let result = match turn {
         Ok(Some((place, own))) if command.is_empty() => match printer.print(Reply::Get(&own)) {
-            Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place).await,
+            Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
         Ok(Some((place, _))) => run_command(&mut client, &mut session, &place, &command, stops_command).await,
@@ -54,15 +54,16 @@ pub(crate) fn canceled() -> Failure {
 }
 
 /// Keeps the lock until interrupted.
-async fn hold(
+pub(super) async fn hold(
     client: &mut Client,
     session: &mut Session,
     interrupt: &mut Interrupt,
     place: &Place,
+    lost: Failure,
 ) -> Result<(), Failure> {
     tokio::select! {
         () = interrupt.wait() => Ok(leave(client, place).await?),
-        () = session.lost() => Err(expired()),
+        () = session.lost() => Err(lost),
     }
 }
 

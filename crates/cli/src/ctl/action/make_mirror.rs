@@ -39,10 +39,7 @@ const PROBE_KEY: &[u8] = b"foo";
 
 /// `make-mirror`
 pub(crate) async fn make_mirror(mut run: Invocation) -> Result<(), Failure> {
-    let [destination] = run.words() else {
-        return Err(Failure::arguments("make-mirror takes one destination argument"));
-    };
-    let destination = destination.clone();
+    let [destination] = run.exactly("make-mirror takes one destination argument")?;
     let values = &run.values;
     let ask = || password::ask("Destination Password: ");
     let identity = identity(values.text("dest-user"), values.text("dest-password"), ask)?;

@@ -30,9 +30,8 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let is_learner = run.values.is_set("learner") || auto_promote;
     let (mut client, printer) = run.client().await?;
     check_urls(&peer_urls)?;
-    let deadline = client.command_deadline();
     let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, auto_promote, replaces: 0 };
-    let reply = client.call(request, deadline).await?;
+    let reply = client.ask(request).await?;
     printer.print(Reply::MemberAdd { name: &name, reply: &reply })
 }
 
@@ -53,8 +52,7 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
         _ => return Err(Failure::new(failure::FEATURE, "unknown consistency flag \"l\"")),
     };
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let reply = client.call(pb::MemberListRequest { linearizable }, deadline).await?;
+    let reply = client.ask(pb::MemberListRequest { linearizable }).await?;
     printer.print(Reply::MemberList(&reply))
 }
 
@@ -62,9 +60,7 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let pb::MemberPromoteResponse { header, members } =
-        client.call(pb::MemberPromoteRequest { id: member }, deadline).await?;
+    let pb::MemberPromoteResponse { header, members } = client.ask(pb::MemberPromoteRequest { id: member }).await?;
     printer.print(Reply::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
 
@@ -72,9 +68,7 @@ pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
-    let deadline = client.command_deadline();
-    let pb::MemberRemoveResponse { header, members } =
-        client.call(pb::MemberRemoveRequest { id: member }, deadline).await?;
+    let pb::MemberRemoveResponse { header, members } = client.ask(pb::MemberRemoveRequest { id: member }).await?;
     printer.print(Reply::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
 
@@ -87,9 +81,8 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     }
     let (mut client, printer) = run.client().await?;
     check_urls(&peer_ur_ls)?;
-    let deadline = client.command_deadline();
     let pb::MemberUpdateResponse { header, members } =
-        client.call(pb::MemberUpdateRequest { id: member, peer_ur_ls }, deadline).await?;
+        client.ask(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
     printer.print(Reply::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 

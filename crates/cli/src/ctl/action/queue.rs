@@ -76,6 +76,5 @@ pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i6
 /// # Errors
 /// The server's refusal, or no answer.
 pub(crate) async fn leave(client: &mut Client, place: &Place) -> Result<(), CallError> {
-    let deadline = client.command_deadline();
-    client.call(place.leave(), deadline).await.map(drop)
+    client.ask(place.leave()).await.map(drop)
 }

@@ -60,8 +60,7 @@ struct Replacement {
 
 impl Replacement {
     async fn run(mut self) -> Result<(), Failure> {
-        let deadline = self.client.command_deadline();
-        let list = self.client.call(pb::MemberListRequest { linearizable: true }, deadline).await?;
+        let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
         self.cluster_id = list.header.unwrap_or_default().cluster_id;
         let old = list.members.iter().find(|member| member.id == self.id);
         let holder = list.members.iter().find(|member| member.id != self.id && self.has_its_urls(member));
@@ -145,8 +144,7 @@ impl Replacement {
 
     /// The members, by whichever of them answers: the one that goes may be the only one that was asked so far.
     async fn look(&mut self) -> Result<pb::MemberListResponse, CallError> {
-        let deadline = self.client.command_deadline();
-        let list = self.client.call(pb::MemberListRequest { linearizable: true }, deadline).await?;
+        let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
         if list.header.unwrap_or_default().cluster_id != self.cluster_id {
             // What members advertise, such as localhost, can lead to somebody else from here.
             let message = "another cluster answers where a member should".to_owned();
@@ -225,8 +223,7 @@ impl Replacement {
     async fn change<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
         let until = Instant::now() + HEALTHY_PATIENCE;
         loop {
-            let deadline = self.client.command_deadline();
-            match self.client.call(request.clone(), deadline).await {
+            match self.client.ask(request.clone()).await {
                 Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,
                 answered => return answered,
             }

@@ -14,9 +14,7 @@ use quorate_text::Moment;
 
 /// `revision`
 pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("revision takes no arguments"));
-    }
+    let [] = run.exactly("revision takes no arguments")?;
     let wanted = match run.values.text("at") {
         "" => None,
         text => Some(unix_s(text).map_err(Failure::arguments)?),
@@ -25,9 +23,8 @@ pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
     let revision = match wanted {
         Some(unix_s) => at(&mut client, unix_s).await?,
         None => {
-            let deadline = client.command_deadline();
             let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
-            client.call(any, deadline).await?.header.unwrap_or_default().revision
+            client.ask(any).await?.header.unwrap_or_default().revision
         }
     };
     write_out(format!("{revision}\n").as_bytes())
@@ -53,9 +50,7 @@ pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64
 }
 
 async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
-    let deadline = client.command_deadline();
-    let MomentAnswer { revision, oldest_unix_s, .. } =
-        client.call(MomentQuestion { unix_s, release: false }, deadline).await?;
+    let MomentAnswer { revision, oldest_unix_s, .. } = client.ask(MomentQuestion { unix_s, release: false }).await?;
     let message = match (revision, oldest_unix_s) {
         (1.., _) => return Ok(revision),
         (_, 1..) => {

@@ -16,7 +16,7 @@ use quorate_text::word;
 
 /// `role add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
-    let role = role_word(&run, "add")?;
+    let [role] = run.exactly("role add command requires role name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
     let reply = client.call_patiently(pb::AuthRoleAddRequest { name: role.clone() }).await?;
@@ -25,7 +25,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
 
 /// `role delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
-    let role = role_word(&run, "delete")?;
+    let [role] = run.exactly("role delete command requires role name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
     let reply = client.call_patiently(pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
@@ -34,7 +34,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
 
 /// `role get`
 pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
-    let role = role_word(&run, "get")?;
+    let [role] = run.exactly("role get command requires role name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&role])?;
     let reply = client.call_patiently(pb::AuthRoleGetRequest { role: role.clone() }).await?;
@@ -43,9 +43,7 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
 
 /// `role list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("role list command requires no arguments"));
-    }
+    let [] = run.exactly("role list command requires no arguments")?;
     let (mut client, printer) = run.client().await?;
     let reply = client.call_patiently(pb::AuthRoleListRequest {}).await?;
     printer.print(Reply::RoleList(&reply))
@@ -91,13 +89,6 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
         pb::AuthRoleRevokePermissionRequest { role: role.clone(), key: first.into(), range_end: range_end.into() };
     let reply = client.call_patiently(request).await?;
     printer.print(Reply::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
-}
-
-fn role_word(run: &Invocation, name: &str) -> Result<String, Failure> {
-    match run.words() {
-        [role] => Ok(role.clone()),
-        _ => Err(Failure::arguments(format!("role {name} command requires role name as its argument"))),
-    }
 }
 
 /// Reads the range of a permission. No key at all stands for the lowest key.

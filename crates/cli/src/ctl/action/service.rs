@@ -90,8 +90,7 @@ async fn put(mut client: Client, key: &str, value: &str, ttl_seconds: i64) -> Re
         lease: session.lease,
         ..Default::default()
     };
-    let deadline = client.command_deadline();
-    match client.call(request, deadline).await {
+    match client.ask(request).await {
         Ok(_) => Ok(session),
         Err(error) => {
             // The lease ends by itself if this fails.

@@ -22,9 +22,7 @@ pub(crate) async fn completion(run: Invocation) -> Result<(), Failure> {
 
 /// `man`
 pub(crate) async fn man(run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("man command accepts no arguments"));
-    }
+    let [] = run.exactly("man command accepts no arguments")?;
     let folder = Path::new(run.values.text("dir"));
     let pages = manual::pages(tree::root(run.program), run.program);
     manual::write(folder, &pages).map_err(|message| Failure::new(failure::SERVER, message))?;

@@ -22,9 +22,7 @@ static OPERATIONS: [(&str, Command<Action>); 3] = [("get", tree::GET), ("put", t
 
 /// `txn`
 pub(crate) async fn txn(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("txn command does not accept argument"));
-    }
+    let [] = run.exactly("txn command does not accept argument")?;
     let interactive = run.values.is_set("interactive");
     let (mut client, printer) = run.client().await?;
     let prompt = |text: &str| if interactive { write_out(text.as_bytes()) } else { Ok(()) };

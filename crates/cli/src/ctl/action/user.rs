@@ -42,10 +42,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
 
 /// `user delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.words() else {
-        return Err(Failure::arguments("user delete command requires user name as its argument"));
-    };
-    let user = user.clone();
+    let [user] = run.exactly("user delete command requires user name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&user])?;
     let reply = client.call_patiently(pb::AuthUserDeleteRequest { name: user.clone() }).await?;
@@ -54,10 +51,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
 
 /// `user get`
 pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.words() else {
-        return Err(Failure::arguments("user get command requires user name as its argument"));
-    };
-    let user = user.clone();
+    let [user] = run.exactly("user get command requires user name as its argument")?;
     let with_detail = run.values.is_set("detail");
     let (mut client, printer) = run.client().await?;
     check_names(&[&user])?;
@@ -76,9 +70,7 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
 
 /// `user list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("user list command requires no arguments"));
-    }
+    let [] = run.exactly("user list command requires no arguments")?;
     let (mut client, printer) = run.client().await?;
     let reply = client.call_patiently(pb::AuthUserListRequest {}).await?;
     printer.print(Reply::UserList(&reply))
@@ -86,10 +78,7 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
 
 /// `user passwd`
 pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.words() else {
-        return Err(Failure::arguments("user passwd command requires user name as its argument"));
-    };
-    let user = user.clone();
+    let [user] = run.exactly("user passwd command requires user name as its argument")?;
     let password = if run.values.is_set("interactive") { password::ask_new(&user)? } else { password::read()? };
     let (mut client, printer) = run.client().await?;
     check_names(&[&user, &password])?;
@@ -100,11 +89,7 @@ pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> 
 
 /// `user grant-role`
 pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
-    let [user, role] = run.words() else {
-        let message = "user grant command requires user name and role name as its argument";
-        return Err(Failure::arguments(message));
-    };
-    let (user, role) = (user.clone(), role.clone());
+    let [user, role] = run.exactly("user grant command requires user name and role name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&user, &role])?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
@@ -114,11 +99,7 @@ pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
 
 /// `user revoke-role`
 pub(crate) async fn revoke_role(mut run: Invocation) -> Result<(), Failure> {
-    let [user, role] = run.words() else {
-        let message = "user revoke-role requires user name and role name as its argument";
-        return Err(Failure::arguments(message));
-    };
-    let (user, role) = (user.clone(), role.clone());
+    let [user, role] = run.exactly("user revoke-role requires user name and role name as its argument")?;
     let (mut client, printer) = run.client().await?;
     check_names(&[&user, &role])?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };

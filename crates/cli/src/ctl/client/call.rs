@@ -5,10 +5,9 @@
 
 use std::error::Error;
 
+use quorate_net::method::Method;
 use quorate_proto::Message;
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{self as pb, auth_client::AuthClient, cluster_client::ClusterClient};
-use quorate_proto::etcdserverpb::{kv_client::KvClient, lease_client::LeaseClient};
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
@@ -27,117 +26,76 @@ pub(crate) enum Repeat {
 }
 
 /// A request with one reply.
-pub(crate) trait Call: Message + Clone {
+pub(crate) trait Call: Message + Clone + 'static {
     /// What the server answers.
-    type Reply;
+    type Reply: Message + Default;
+    /// The method that takes it.
+    const METHOD: Method;
     /// Whether it may be sent again.
     const REPEAT: Repeat;
 
     /// Sends it.
-    fn send(
+    async fn send(
         channel: Channel,
         request: tonic::Request<Self>,
         receive_bytes_max: usize,
-    ) -> impl Future<Output = Result<tonic::Response<Self::Reply>, tonic::Status>>;
+    ) -> Result<tonic::Response<Self::Reply>, tonic::Status> {
+        let mut service = Grpc::new(channel).max_decoding_message_size(receive_bytes_max);
+        service.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        service.unary(request, PathAndQuery::from_static(Self::METHOD.path()), ProstCodec::default()).await
+    }
 }
 
 macro_rules! calls {
-    ($($request:ident => $reply:ident: $service:ident.$method:ident, $repeat:ident;)*) => {$(
-        impl Call for pb::$request {
-            type Reply = pb::$reply;
+    ($($request:ty => $reply:ty: $method:ident, $repeat:ident;)*) => {$(
+        impl Call for $request {
+            type Reply = $reply;
+            const METHOD: Method = Method::$method;
             const REPEAT: Repeat = Repeat::$repeat;
-
-            async fn send(
-                channel: Channel,
-                request: tonic::Request<Self>,
-                receive_bytes_max: usize,
-            ) -> Result<tonic::Response<pb::$reply>, tonic::Status> {
-                $service::new(channel).max_decoding_message_size(receive_bytes_max).$method(request).await
-            }
         }
     )*};
 }
 
 calls! {
-    RangeRequest => RangeResponse: KvClient.range, UntilDeadline;
-    PutRequest => PutResponse: KvClient.put, Never;
-    DeleteRangeRequest => DeleteRangeResponse: KvClient.delete_range, Never;
-    TxnRequest => TxnResponse: KvClient.txn, Never;
-    CompactionRequest => CompactionResponse: KvClient.compact, Never;
-    LeaseGrantRequest => LeaseGrantResponse: LeaseClient.lease_grant, UntilDeadline;
-    LeaseRevokeRequest => LeaseRevokeResponse: LeaseClient.lease_revoke, UntilDeadline;
-    LeaseTimeToLiveRequest => LeaseTimeToLiveResponse: LeaseClient.lease_time_to_live, UntilDeadline;
-    LeaseLeasesRequest => LeaseLeasesResponse: LeaseClient.lease_leases, UntilDeadline;
-    MemberListRequest => MemberListResponse: ClusterClient.member_list, UntilDeadline;
-    MemberAddRequest => MemberAddResponse: ClusterClient.member_add, Never;
-    MemberRemoveRequest => MemberRemoveResponse: ClusterClient.member_remove, Never;
-    MemberUpdateRequest => MemberUpdateResponse: ClusterClient.member_update, Never;
-    MemberPromoteRequest => MemberPromoteResponse: ClusterClient.member_promote, Never;
-    AlarmRequest => AlarmResponse: MaintenanceClient.alarm, UntilDeadline;
-    StatusRequest => StatusResponse: MaintenanceClient.status, UntilDeadline;
-    HashKvRequest => HashKvResponse: MaintenanceClient.hash_kv, UntilDeadline;
-    DefragmentRequest => DefragmentResponse: MaintenanceClient.defragment, Never;
-    MoveLeaderRequest => MoveLeaderResponse: MaintenanceClient.move_leader, UntilDeadline;
-    DowngradeRequest => DowngradeResponse: MaintenanceClient.downgrade, Never;
-    AuthenticateRequest => AuthenticateResponse: AuthClient.authenticate, UntilDeadline;
-    AuthEnableRequest => AuthEnableResponse: AuthClient.auth_enable, Never;
-    AuthDisableRequest => AuthDisableResponse: AuthClient.auth_disable, Never;
-    AuthStatusRequest => AuthStatusResponse: AuthClient.auth_status, UntilDeadline;
-    AuthUserAddRequest => AuthUserAddResponse: AuthClient.user_add, Never;
-    AuthUserGetRequest => AuthUserGetResponse: AuthClient.user_get, UntilDeadline;
-    AuthUserListRequest => AuthUserListResponse: AuthClient.user_list, UntilDeadline;
-    AuthUserDeleteRequest => AuthUserDeleteResponse: AuthClient.user_delete, Never;
-    AuthUserChangePasswordRequest => AuthUserChangePasswordResponse: AuthClient.user_change_password, Never;
-    AuthUserGrantRoleRequest => AuthUserGrantRoleResponse: AuthClient.user_grant_role, Never;
-    AuthUserRevokeRoleRequest => AuthUserRevokeRoleResponse: AuthClient.user_revoke_role, Never;
-    AuthRoleAddRequest => AuthRoleAddResponse: AuthClient.role_add, Never;
-    AuthRoleGetRequest => AuthRoleGetResponse: AuthClient.role_get, UntilDeadline;
-    AuthRoleListRequest => AuthRoleListResponse: AuthClient.role_list, UntilDeadline;
-    AuthRoleDeleteRequest => AuthRoleDeleteResponse: AuthClient.role_delete, Never;
-    AuthRoleGrantPermissionRequest => AuthRoleGrantPermissionResponse: AuthClient.role_grant_permission, Never;
-    AuthRoleRevokePermissionRequest => AuthRoleRevokePermissionResponse: AuthClient.role_revoke_permission, Never;
-}
-
-/// Goes in the place of a [`pb::StatusRequest`].
-impl Call for MomentQuestion {
-    type Reply = MomentAnswer;
-    const REPEAT: Repeat = Repeat::UntilDeadline;
-
-    async fn send(
-        channel: Channel,
-        request: tonic::Request<Self>,
-        receive_bytes_max: usize,
-    ) -> Result<tonic::Response<MomentAnswer>, tonic::Status> {
-        let path = PathAndQuery::from_static("/etcdserverpb.Maintenance/Status");
-        unary(channel, request, path, receive_bytes_max).await
-    }
-}
-
-impl Call for BackupRequest {
-    type Reply = BackupResponse;
-    /// Where it goes once more is where it went.
-    const REPEAT: Repeat = Repeat::UntilDeadline;
-
-    async fn send(
-        channel: Channel,
-        request: tonic::Request<Self>,
-        receive_bytes_max: usize,
-    ) -> Result<tonic::Response<BackupResponse>, tonic::Status> {
-        let path = PathAndQuery::from_static("/quoratepb.Maintenance/Backup");
-        unary(channel, request, path, receive_bytes_max).await
-    }
-}
-
-/// A call of a method for which there is no generated client.
-async fn unary<Request: Message + 'static, Reply: Message + Default + 'static>(
-    channel: Channel,
-    request: tonic::Request<Request>,
-    path: PathAndQuery,
-    receive_bytes_max: usize,
-) -> Result<tonic::Response<Reply>, tonic::Status> {
-    let mut service = Grpc::new(channel).max_decoding_message_size(receive_bytes_max);
-    service.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-    service.unary(request, path, ProstCodec::default()).await
+    pb::RangeRequest => pb::RangeResponse: Range, UntilDeadline;
+    pb::PutRequest => pb::PutResponse: Put, Never;
+    pb::DeleteRangeRequest => pb::DeleteRangeResponse: DeleteRange, Never;
+    pb::TxnRequest => pb::TxnResponse: Txn, Never;
+    pb::CompactionRequest => pb::CompactionResponse: Compact, Never;
+    pb::LeaseGrantRequest => pb::LeaseGrantResponse: LeaseGrant, UntilDeadline;
+    pb::LeaseRevokeRequest => pb::LeaseRevokeResponse: LeaseRevoke, UntilDeadline;
+    pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse: LeaseTimeToLive, UntilDeadline;
+    pb::LeaseLeasesRequest => pb::LeaseLeasesResponse: LeaseLeases, UntilDeadline;
+    pb::MemberListRequest => pb::MemberListResponse: MemberList, UntilDeadline;
+    pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, Never;
+    pb::MemberRemoveRequest => pb::MemberRemoveResponse: MemberRemove, Never;
+    pb::MemberUpdateRequest => pb::MemberUpdateResponse: MemberUpdate, Never;
+    pb::MemberPromoteRequest => pb::MemberPromoteResponse: MemberPromote, Never;
+    pb::AlarmRequest => pb::AlarmResponse: Alarm, UntilDeadline;
+    pb::StatusRequest => pb::StatusResponse: Status, UntilDeadline;
+    pb::HashKvRequest => pb::HashKvResponse: HashKv, UntilDeadline;
+    pb::DefragmentRequest => pb::DefragmentResponse: Defragment, Never;
+    pb::MoveLeaderRequest => pb::MoveLeaderResponse: MoveLeader, UntilDeadline;
+    pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, Never;
+    pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline;
+    pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, Never;
+    pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, Never;
+    pb::AuthStatusRequest => pb::AuthStatusResponse: AuthStatus, UntilDeadline;
+    pb::AuthUserAddRequest => pb::AuthUserAddResponse: UserAdd, Never;
+    pb::AuthUserGetRequest => pb::AuthUserGetResponse: UserGet, UntilDeadline;
+    pb::AuthUserListRequest => pb::AuthUserListResponse: UserList, UntilDeadline;
+    pb::AuthUserDeleteRequest => pb::AuthUserDeleteResponse: UserDelete, Never;
+    pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse: UserChangePassword, Never;
+    pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse: UserGrantRole, Never;
+    pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse: UserRevokeRole, Never;
+    pb::AuthRoleAddRequest => pb::AuthRoleAddResponse: RoleAdd, Never;
+    pb::AuthRoleGetRequest => pb::AuthRoleGetResponse: RoleGet, UntilDeadline;
+    pb::AuthRoleListRequest => pb::AuthRoleListResponse: RoleList, UntilDeadline;
+    pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never;
+    pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never;
+    pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never;
+    MomentQuestion => MomentAnswer: Status, UntilDeadline;
+    BackupRequest => BackupResponse: Backup, UntilDeadline;
 }
 
 /// Reads a status, and whether it says that the connection is no good any more.

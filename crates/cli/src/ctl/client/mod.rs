@@ -119,6 +119,11 @@ impl Client {
         deadline_after(self.settings.command_timeout)
     }
 
+    /// [`Self::call`] with the time of one command.
+    pub(crate) async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
+        self.call(request, self.command_deadline()).await
+    }
+
     /// The settings that the client was made with.
     pub(crate) fn settings(&self) -> &Arc<Settings> {
         &self.settings

@@ -7,8 +7,8 @@ mod tree;
 
 pub(super) use tree::ROOT;
 
-use super::failure::Failure;
 use super::folders::{cluster, folders, next_step, path, revision_bump};
+use crate::ctl::failure::Failure;
 use crate::progress::Progress;
 use crate::restored::{Found, Restored, key, target};
 use quorate_backup::catalog::runs;
@@ -31,7 +31,7 @@ const WANTED: &str = "say where the backup is: s3://BUCKET/FOLDER, gs://, az:// 
 
 fn depot(values: &Values) -> Result<Objects, Failure> {
     let [url] = &values.words[..] else { return Err(Failure::arguments(WANTED)) };
-    open(url, Purpose::Read).map_err(|error| Failure::new(error.to_string()))
+    open(url, Purpose::Read).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// What the flags want restored.
@@ -44,10 +44,10 @@ fn chosen(values: &Values, words: usize) -> Result<Found, Failure> {
 }
 
 pub(super) fn list(values: &Values) -> Result<(), Failure> {
-    let listed = depot(values)?.list("").map_err(|error| Failure::new(error.to_string()))?;
+    let listed = depot(values)?.list("").map_err(|error| Failure::failed(error.to_string()))?;
     let runs = runs(&listed);
     if runs.iter().all(|run| run.bases.is_empty()) {
-        return Err(Failure::new("there is no whole copy of a store"));
+        return Err(Failure::failed("there is no whole copy of a store"));
     }
     for run in &runs {
         println!("{}  {}", run.folder, size_text(run.bytes));
@@ -111,7 +111,7 @@ pub(super) fn export(values: &Values) -> Result<(), Failure> {
         return Err(Failure::arguments("export takes a backup's URL and the name of a file"));
     };
     if path(file).exists() {
-        return Err(Failure::new(format!("{file} exists already")));
+        return Err(Failure::failed(format!("{file} exists already")));
     }
     let mut found = chosen(values, 2)?;
     found.accepts_differences = values.is_set("accept-differences");
@@ -132,7 +132,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
         BackupRetention { all_s: seconds("keep"), hourly_s: seconds("keep-hourly"), daily_s: seconds("keep-daily") };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let listed = depot.list("").map_err(|error| Failure::new(error.to_string()))?;
+    let listed = depot.list("").map_err(|error| Failure::failed(error.to_string()))?;
     let runs = runs(&listed);
     let running = values.text("running");
     // Nobody here knows whether members still add to the newest one: its last moment stays.
@@ -149,7 +149,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
         println!("{count} of {} objects would go, {}; nothing was removed.", listed.len(), size_text(bytes));
         return Ok(());
     }
-    depot.remove(&gone).map_err(|error| Failure::new(error.to_string()))?;
+    depot.remove(&gone).map_err(|error| Failure::failed(error.to_string()))?;
     println!("Removed {count} of {} objects, {}.", listed.len(), size_text(bytes));
     Ok(())
 }

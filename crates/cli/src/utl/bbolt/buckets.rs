@@ -14,7 +14,7 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
 }
 
 fn pairs<'a>(reader: &'a Reader, bucket: &str) -> Result<Pairs<'a>, Failure> {
-    Ok(reader.pairs(&reader.bucket(bucket)?.ok_or_else(|| Failure::new("bucket not found"))?)?)
+    Ok(reader.pairs(&reader.bucket(bucket)?.ok_or_else(|| Failure::failed("bucket not found"))?)?)
 }
 
 pub(super) fn keys(values: &Values) -> Result<(), Failure> {
@@ -32,8 +32,8 @@ pub(super) fn get(values: &Values) -> Result<(), Failure> {
     let shown = format(values.text("format"))?;
     let wanted = match values.text("parse-format") {
         "ascii-encoded" => word::bytes(&words[1]),
-        "hex" => from_hex(&words[1]).ok_or_else(|| Failure::new("the key must be pairs of hexadecimal digits"))?,
-        other => return Err(Failure::new(format!("unsupported format: {other:?}"))),
+        "hex" => from_hex(&words[1]).ok_or_else(|| Failure::failed("the key must be pairs of hexadecimal digits"))?,
+        other => return Err(Failure::failed(format!("unsupported format: {other:?}"))),
     };
     let mut pairs = pairs(&reader, &words[0])?;
     while let Some((key, value)) = pairs.next()? {
@@ -42,7 +42,7 @@ pub(super) fn get(values: &Values) -> Result<(), Failure> {
             return Ok(());
         }
     }
-    Err(Failure::new(format!("key not found for key: {} hex: \"{}\"", quote(&wanted), hex(&wanted))))
+    Err(Failure::failed(format!("key not found for key: {} hex: \"{}\"", quote(&wanted), hex(&wanted))))
 }
 
 fn from_hex(text: &str) -> Option<Vec<u8>> {

@@ -5,10 +5,10 @@
 mod buckets;
 mod pages;
 
-use super::failure::Failure;
 use super::folders::{io_text, path};
 use super::tree::{Action, run};
 use crate::command_line::tree::Command;
+use crate::ctl::failure::Failure;
 use quorate_backend::bbolt::{self, FileError, Reader};
 use quorate_folder::import::ensure_stopped;
 use quorate_folder::reading_disk::ReadingFile;
@@ -95,12 +95,12 @@ pub(super) static COMMANDS: [Command<Action>; 13] = [
 
 impl From<FileError> for Failure {
     fn from(error: FileError) -> Self {
-        Self::new(error.to_string())
+        Self::failed(error.to_string())
     }
 }
 
 fn refuse(_: &Values) -> Result<(), Failure> {
-    Err(Failure::new(
+    Err(Failure::failed(
         "surgery, bench and version belong to the bbolt library, which Quorate does not contain. For a file of etcd, use \
          bbolt's own tool. For a damaged member of Quorate, see `quorate utl recover --help`",
     ))
@@ -109,14 +109,14 @@ fn refuse(_: &Values) -> Result<(), Failure> {
 /// Opens the file that the first word names. `more`: how many words may follow it.
 fn open(values: &Values, more: impl RangeBounds<usize>) -> Result<(Reader, &[String]), Failure> {
     let Some((name, rest)) = values.words.split_first().filter(|(_, rest)| more.contains(&rest.len())) else {
-        return Err(Failure::new(format!("wrong number of arguments ({}): see --help", values.words.len())));
+        return Err(Failure::failed(format!("wrong number of arguments ({}): see --help", values.words.len())));
     };
     if path(name).is_dir() {
-        return Err(Failure::new(format!("{name} is a folder: give a file, such as one from `snapshot save`")));
+        return Err(Failure::failed(format!("{name} is a folder: give a file, such as one from `snapshot save`")));
     }
     let file = ReadingFile::open(&path(name)).map_err(|error| match error.kind() {
-        ErrorKind::NotFound => Failure::new(format!("source database file {name:?} doesn't exist")),
-        _ => Failure::new(io_text("open", name, &error)),
+        ErrorKind::NotFound => Failure::failed(format!("source database file {name:?} doesn't exist")),
+        _ => Failure::failed(io_text("open", name, &error)),
     })?;
     ensure_stopped(&path(name))?;
     Ok((Reader::open(file)?, rest))
@@ -136,7 +136,7 @@ fn format(name: &str) -> Result<Format, Failure> {
         "hex" => hex,
         "bytes" => word::from_bytes,
         "redacted" => |bytes| format!("<redacted len:{} sha256:{:x}>", bytes.len(), Sha256::digest(bytes)),
-        _ => return Err(Failure::new(format!("unsupported format: {}", quote(&word::bytes(name))))),
+        _ => return Err(Failure::failed(format!("unsupported format: {}", quote(&word::bytes(name))))),
     })
 }
 
@@ -148,18 +148,18 @@ fn check(values: &Values) -> Result<(), Failure> {
     };
     if let Err(error) = checked {
         println!("{error}\n1 errors found");
-        return Err(Failure::new("the file is damaged"));
+        return Err(Failure::failed("the file is damaged"));
     }
     println!("OK");
     Ok(())
 }
 
 fn compact(values: &Values) -> Result<(), Failure> {
-    let name = values.given("output").ok_or_else(|| Failure::new("required flag(s) \"output\" not set"))?;
+    let name = values.given("output").ok_or_else(|| Failure::failed("required flag(s) \"output\" not set"))?;
     let (reader, _) = open(values, ..=0)?;
     let before = path(&values.words[0]).metadata().map_err(FileError::Io)?.len();
     let created = File::options().write(true).create_new(true).mode(0o600).open(path(name));
-    let mut file = created.map_err(|error| Failure::new(io_text("open", name, &error)))?;
+    let mut file = created.map_err(|error| Failure::failed(io_text("open", name, &error)))?;
     let written = bbolt::compact(&reader, &mut file).and_then(|bytes| {
         if !values.is_set("no-sync") {
             file.sync_all()?;

@@ -10,7 +10,7 @@ const SEPARATOR: &str = "===============================================";
 const LINE_BYTES: usize = 16;
 
 fn numbers(words: &[String]) -> Result<Vec<u64>, Failure> {
-    words.iter().map(|word| parse_uint(word, 10).map_err(Failure::new)).collect()
+    words.iter().map(|word| parse_uint(word, 10).map_err(Failure::failed)).collect()
 }
 
 fn kind_text(page: &Page) -> String {
@@ -69,7 +69,7 @@ pub(super) fn dump(values: &Values) -> Result<(), Failure> {
 pub(super) fn item(values: &Values) -> Result<(), Failure> {
     let (key_only, value_only) = (values.is_set("key-only"), values.is_set("value-only"));
     if key_only && value_only {
-        return Err(Failure::new("give either --key-only or --value-only"));
+        return Err(Failure::failed("give either --key-only or --value-only"));
     }
     let (reader, words) = open(values, 2..=2)?;
     let (shown, numbers) = (format(values.text("format"))?, numbers(words)?);
@@ -78,7 +78,9 @@ pub(super) fn item(values: &Values) -> Result<(), Failure> {
     let found = exists.then(|| page.item(index as usize)).transpose()?;
     let Some((key, Item::Value(value) | Item::Bucket { value, .. })) = found else {
         let (kind, count) = (kind_text(&page), page.count());
-        return Err(Failure::new(format!("expected a leaf with item {index}, found a {kind} page with {count} items")));
+        return Err(Failure::failed(format!(
+            "expected a leaf with item {index}, found a {kind} page with {count} items"
+        )));
     };
     if !value_only {
         println!("{}", shown(key));
@@ -93,7 +95,7 @@ pub(super) fn show(values: &Values) -> Result<(), Failure> {
     let (reader, words) = open(values, ..)?;
     let shown = format(values.text("format-value"))?;
     if values.is_set("all") != words.is_empty() {
-        return Err(Failure::new("give either numbers of pages or --all"));
+        return Err(Failure::failed("give either numbers of pages or --all"));
     }
     let mut is_first = true;
     // People look at pages of damaged files, so a bad page does not end the command.

@@ -115,8 +115,7 @@ async fn ask(
     endpoints: Vec<String>,
 ) -> Result<(pb::StatusResponse, Option<Metrics>), String> {
     let mut client = Client::of_endpoints(settings, endpoints).await.map_err(|failure| failure.message)?;
-    let deadline = client.command_deadline();
-    let status = client.call(pb::StatusRequest {}, deadline).await.map_err(|error| error.message)?;
+    let status = client.ask(pb::StatusRequest {}).await.map_err(|error| error.message)?;
     let metrics = metrics(&mut client).await.unwrap_or_default();
     Ok((status, metrics))
 }

@@ -57,9 +57,7 @@ fn width() -> Option<usize> {
 
 /// `top`
 pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
-        return Err(Failure::arguments("top command accepts no arguments"));
-    }
+    let [] = run.exactly("top command accepts no arguments")?;
     let (interval, once) = (run.values.duration("interval"), run.values.is_set("once"));
     if interval < INTERVAL_MIN {
         return Err(Failure::arguments(format!("--interval is {interval:?}, expected {INTERVAL_MIN:?} at least")));
