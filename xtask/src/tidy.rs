@@ -80,7 +80,7 @@ const EDGES: [(&str, &[&str]); 19] = [
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup"]),
     ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
-    ("quorate-fuzz", &["quorate-proto", "quorate-store", "quorate-node"]),
+    ("quorate-fuzz", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node"]),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
     ("xtask", &[]),

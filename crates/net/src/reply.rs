@@ -3,8 +3,8 @@
 use crate::grpc::body::ReplyBody;
 use crate::version;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
-use http::{Response, StatusCode};
+use http::header::{ALLOW, CONTENT_TYPE, HeaderValue, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use http::{Method, Response, StatusCode};
 use serde_json::json;
 
 pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -36,6 +36,36 @@ pub fn refusal(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody
     let mut response = content(TEXT, text);
     *response.status_mut() = status;
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// The answer to an unknown path.
+pub fn not_found() -> Response<ReplyBody> {
+    refusal(StatusCode::NOT_FOUND, "404 page not found\n")
+}
+
+/// The answer to a wrong method, with the `Allow` header if etcd sends one there.
+pub fn method_not_allowed(allowed: Option<&'static str>) -> Response<ReplyBody> {
+    let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+    response.headers_mut().extend(allowed.map(|methods| (ALLOW, HeaderValue::from_static(methods))));
+    response
+}
+
+/// Sends the client to an escaped path with the same query, as Go's server does.
+pub fn redirect(status: StatusCode, method: &Method, path: &str, query: &str) -> Response<ReplyBody> {
+    let location = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
+    let mut response = Response::new(ReplyBody::Empty);
+    if matches!(*method, Method::GET | Method::HEAD) {
+        let shown = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+        let shown = shown.replace('"', "&#34;").replace('\'', "&#39;");
+        let reason = status.canonical_reason().unwrap_or_default();
+        response = content(HTML, format!("<a href=\"{shown}\">{reason}</a>.\n\n"));
+    }
+    *response.status_mut() = status;
+    let ascii = |byte: u8| if byte.is_ascii() { char::from(byte).to_string() } else { format!("%{byte:02x}") };
+    if let Ok(location) = HeaderValue::try_from(location.bytes().map(ascii).collect::<String>()) {
+        response.headers_mut().insert(LOCATION, location);
+    }
     response
 }
 

@@ -66,6 +66,8 @@ counted! {
             "Bucketed histogram of db compaction pause duration.";
         defragment_seconds: Histogram(0.1, 13), "etcd_disk_backend_defrag_duration_seconds",
             "The latency distribution of backend defragmentation.";
+        entry_seconds: Histogram(0.0001, 20), "quorate_apply_entry_duration_seconds",
+            "Times of applying one committed entry, which holds many commands. While it is applied, everything behind it waits.";
         events_sent: Counter, "etcd_debugging_mvcc_events_total",
             "Total number of events sent by this member.";
         hash_revision_seconds: Histogram(0.01, 15), "etcd_mvcc_hash_rev_duration_seconds",
@@ -102,6 +104,9 @@ counted! {
             "The latency distribution of backend snapshots.";
         snapshot_synced_seconds: Histogram(0.001, 14), "etcd_snap_db_fsync_duration_seconds",
             "The latency distributions of fsyncing .snap.db file. Here: of making a snapshot that arrived durable.";
+        snapshots_installing: Gauge, "etcd_server_snapshot_apply_in_progress_total",
+            "1 if the server is applying the incoming snapshot. 0 if none.";
+        wal_write_bytes: Gauge, "etcd_disk_wal_write_bytes_total", "Total number of bytes written in WAL.";
         watch_control_seconds: Histogram(0.001, 14), "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
             "The total duration in seconds of running through the send loop control stream response.";
         watch_progress_seconds: Histogram(0.001, 14), "etcd_debugging_server_watch_send_loop_progress_duration_seconds",

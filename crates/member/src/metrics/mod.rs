@@ -182,12 +182,8 @@ pub struct Metrics {
     pub own_view: Mutex<OwnView>,
     /// Writes and syncs of the log's files.
     pub wal_times: Arc<DiskTimes>,
-    /// Bytes appended to the log.
-    pub wal_write_bytes: Counter,
     /// Checkpoints of the store written durably, seconds.
     pub backend_commit_seconds: Histogram,
-    /// Committed entries applied, seconds for each; an entry holds many commands.
-    pub entry_seconds: Histogram,
     /// By the number of the command's kind.
     pub apply_times: Vec<ApplyTimes>,
     /// Answers about keys of the v2 API: those that did what was asked, and the others.
@@ -200,8 +196,6 @@ pub struct Metrics {
     pub scrub: ScrubCounters,
     /// Of repairing single records.
     pub repair: RepairCounters,
-    /// 1 while the store becomes a snapshot that arrived.
-    pub snapshots_installing: Gauge,
     pub stream_failures: [Counter; StreamFailure::ALL.len()],
     /// Pages of metrics asked for.
     pub scrapes: Counter,
@@ -266,16 +260,13 @@ impl Metrics {
             appends_received: Appends::default(),
             own_view: Mutex::default(),
             wal_times: Arc::default(),
-            wal_write_bytes: Counter::default(),
             backend_commit_seconds: seconds(),
-            entry_seconds: apply_seconds(),
             apply_times: (0..OperationCounts::KINDS).map(apply_times).collect(),
             v2_requests: Default::default(),
             range_times: apply_times(0),
             reading_txn_times: ApplyTimes { succeeded_seconds: seconds(), failed_seconds: seconds() },
             scrub: ScrubCounters::default(),
             repair: RepairCounters::default(),
-            snapshots_installing: Gauge::default(),
             stream_failures: Default::default(),
             refused_promotions: RefusedPromotions::default(),
             scrapes: Counter::default(),
@@ -303,7 +294,7 @@ impl Metrics {
     /// share of the time.
     pub fn applied(&self, operations: &OperationCounts, took: Duration) {
         let seconds = took.as_secs_f64();
-        self.entry_seconds.observe(seconds);
+        self.counts.entry_seconds.observe(seconds);
         let share = seconds / f64::from(operations.total().max(1));
         for (kind, _, succeeded, failed) in operations.occurring() {
             let times = &self.apply_times[kind];

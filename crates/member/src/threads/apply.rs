@@ -395,11 +395,11 @@ impl ApplyThread {
             "incoming-leader-snapshot-term" = point.term,
             "applying snapshot"
         );
-        self.metrics.snapshots_installing.set(1);
+        self.metrics.counts.snapshots_installing.set(1);
         if let Err(error) = self.applier.store.install(received) {
             die("cannot install the snapshot that arrived", &error);
         }
-        self.metrics.snapshots_installing.set(0);
+        self.metrics.counts.snapshots_installing.set(0);
         self.compaction = None;
         self.entries_since_checkpoint = 0;
         self.follow_members(None);

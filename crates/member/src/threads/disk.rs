@@ -73,7 +73,7 @@ pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, met
                 );
             }
             batch.clear();
-            metrics.wal_write_bytes.add(wal.written_bytes() - counted_bytes);
+            metrics.counts.wal_write_bytes.add((wal.written_bytes() - counted_bytes).cast_signed());
             counted_bytes = wal.written_bytes();
             mailbox.post(Input::Persisted { number });
         }

@@ -6,35 +6,25 @@ use quorate_store::error::Error;
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        let (code, text) = match error {
-            Error::KeyNotFound => (Code::InvalidArgument, "etcdserver: key not found"),
-            Error::Compacted => (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
-            Error::FutureRevision => (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
-            Error::NoSpace => (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
-            Error::LeaseNotFound => (Code::NotFound, "etcdserver: requested lease not found"),
-            Error::LeaseExists => (Code::FailedPrecondition, "etcdserver: lease already exists"),
-            Error::LeaseTtlTooLarge => (Code::OutOfRange, "etcdserver: too large lease TTL"),
-            Error::Corrupt => (Code::DataLoss, "etcdserver: corrupt cluster"),
+        let code = match error {
             Error::Auth(error) => return error.into(),
-            Error::MemberExists => (Code::FailedPrecondition, "etcdserver: member ID already exist"),
-            Error::PeerUrlExists => (Code::FailedPrecondition, "etcdserver: Peer URLs already exists"),
-            Error::MemberNotFound => (Code::NotFound, "etcdserver: member not found"),
-            Error::MemberNotLearner => (Code::FailedPrecondition, "etcdserver: can only promote a learner member"),
-            Error::TooManyLearners => (Code::FailedPrecondition, "etcdserver: too many learner members in cluster"),
+            Error::KeyNotFound | Error::InvalidDowngradeTarget => Code::InvalidArgument,
+            Error::Compacted | Error::FutureRevision | Error::LeaseTtlTooLarge => Code::OutOfRange,
+            Error::NoSpace => Code::ResourceExhausted,
+            Error::LeaseNotFound | Error::MemberNotFound => Code::NotFound,
+            Error::Corrupt => Code::DataLoss,
             // etcd hands out its client's error here, which has no code on the wire.
-            Error::NotEnoughStartedMembers => {
-                (Code::Unknown, "etcdserver: re-configuration failed due to not enough started members")
-            }
-            Error::ClusterVersionUnavailable => {
-                (Code::FailedPrecondition, "etcdserver: cluster version not found during downgrade")
-            }
-            Error::InvalidDowngradeTarget => (Code::InvalidArgument, "etcdserver: invalid downgrade target version"),
-            Error::DowngradeInProcess => {
-                (Code::FailedPrecondition, "etcdserver: cluster has a downgrade job in progress")
-            }
-            Error::NoInflightDowngrade => (Code::FailedPrecondition, "etcdserver: no inflight downgrade job"),
+            Error::NotEnoughStartedMembers => Code::Unknown,
+            Error::LeaseExists
+            | Error::MemberExists
+            | Error::PeerUrlExists
+            | Error::MemberNotLearner
+            | Error::TooManyLearners
+            | Error::ClusterVersionUnavailable
+            | Error::DowngradeInProcess
+            | Error::NoInflightDowngrade => Code::FailedPrecondition,
         };
-        Self::new(code, text)
+        Self::new(code, error.to_string())
     }
 }
 

@@ -10,10 +10,32 @@ pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// `grpc-message`, percent-encoded.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The codes of gRPC, with their numbers on the wire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Code {
+macro_rules! codes {
+    ($($code:ident = $number:literal,)*) => {
+        /// The codes of gRPC, with their numbers on the wire.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u8)]
+        pub enum Code { $($code = $number,)* }
+
+        impl Code {
+            /// The number of codes.
+            pub const COUNT: usize = [$($number),*].len();
+            /// All codes, in the order of their numbers.
+            pub const ALL: [Self; Self::COUNT] = [$(Self::$code),*];
+
+            /// The name in Go's texts and in metrics.
+            pub fn name(self) -> &'static str {
+                if self == Self::Ok { "OK" } else { [$(stringify!($code)),*][self as usize] }
+            }
+
+            fn header_value(self) -> HeaderValue {
+                HeaderValue::from_static(match self { $(Self::$code => stringify!($number),)* })
+            }
+        }
+    };
+}
+
+codes! {
     Ok = 0,
     Canceled = 1,
     Unknown = 2,
@@ -31,77 +53,6 @@ pub enum Code {
     Unavailable = 14,
     DataLoss = 15,
     Unauthenticated = 16,
-}
-
-impl Code {
-    /// How many there are.
-    pub const COUNT: usize = 17;
-
-    /// All codes, by number.
-    pub const ALL: [Self; Self::COUNT] = [
-        Self::Ok,
-        Self::Canceled,
-        Self::Unknown,
-        Self::InvalidArgument,
-        Self::DeadlineExceeded,
-        Self::NotFound,
-        Self::AlreadyExists,
-        Self::PermissionDenied,
-        Self::ResourceExhausted,
-        Self::FailedPrecondition,
-        Self::Aborted,
-        Self::OutOfRange,
-        Self::Unimplemented,
-        Self::Internal,
-        Self::Unavailable,
-        Self::DataLoss,
-        Self::Unauthenticated,
-    ];
-
-    /// The name in metrics, as gRPC-Go spells it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "OK",
-            Self::Canceled => "Canceled",
-            Self::Unknown => "Unknown",
-            Self::InvalidArgument => "InvalidArgument",
-            Self::DeadlineExceeded => "DeadlineExceeded",
-            Self::NotFound => "NotFound",
-            Self::AlreadyExists => "AlreadyExists",
-            Self::PermissionDenied => "PermissionDenied",
-            Self::ResourceExhausted => "ResourceExhausted",
-            Self::FailedPrecondition => "FailedPrecondition",
-            Self::Aborted => "Aborted",
-            Self::OutOfRange => "OutOfRange",
-            Self::Unimplemented => "Unimplemented",
-            Self::Internal => "Internal",
-            Self::Unavailable => "Unavailable",
-            Self::DataLoss => "DataLoss",
-            Self::Unauthenticated => "Unauthenticated",
-        }
-    }
-
-    fn header_value(self) -> HeaderValue {
-        HeaderValue::from_static(match self {
-            Self::Ok => "0",
-            Self::Canceled => "1",
-            Self::Unknown => "2",
-            Self::InvalidArgument => "3",
-            Self::DeadlineExceeded => "4",
-            Self::NotFound => "5",
-            Self::AlreadyExists => "6",
-            Self::PermissionDenied => "7",
-            Self::ResourceExhausted => "8",
-            Self::FailedPrecondition => "9",
-            Self::Aborted => "10",
-            Self::OutOfRange => "11",
-            Self::Unimplemented => "12",
-            Self::Internal => "13",
-            Self::Unavailable => "14",
-            Self::DataLoss => "15",
-            Self::Unauthenticated => "16",
-        })
-    }
 }
 
 /// Why a call failed: clients compare both parts.

@@ -12,7 +12,7 @@ mod fuzz;
 mod integer;
 mod metadata;
 mod requests;
-mod scan;
+pub(crate) mod scan;
 pub(crate) mod socket;
 
 pub(crate) use answer::answer;

@@ -196,6 +196,22 @@ fn quoted(byte: u8) -> String {
     }
 }
 
+/// Why a whole text is not one JSON value, if it is not.
+pub(crate) fn fault(text: &[u8]) -> Option<String> {
+    let mut scanner = Scanner::default();
+    for (at, &byte) in text.iter().chain(b" ").enumerate() {
+        let rest = match scanner.step(byte) {
+            Step::More => continue,
+            Step::Failed(reason) => return Some(reason),
+            Step::EndsWith => &text[at + 1..],
+            Step::EndedBefore => &text[at..],
+        };
+        let stray = rest.iter().find(|&&byte| !is_space(byte))?;
+        return Some(format!("invalid character {} after top-level value", quoted(*stray)));
+    }
+    Some("unexpected end of JSON input".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -16,7 +16,7 @@ use http::header::{
 };
 use http::{Method, Response};
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::reply::{JSON, content};
+use quorate_net::reply::{HTML, JSON, content};
 use ring::digest::{SHA256, digest};
 use std::sync::LazyLock;
 
@@ -35,7 +35,6 @@ const PAGE: &str = concat!(
     include_str!("dashboard/script.js"),
     "</script>\n</html>\n"
 );
-const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 
 /// Only the page's own script and style run, wherever a key's or a value's text may end up; the other members are asked at
 /// addresses that only the cluster knows.
@@ -69,7 +68,7 @@ pub(super) fn answer(
     match path {
         _ if !surface.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
-        PATH | HISTORY_PATH if !matches!(*method, Method::GET | Method::HEAD) => Some(method_not_allowed()),
+        PATH | HISTORY_PATH if !matches!(*method, Method::GET | Method::HEAD) => Some(method_not_allowed(Some("GET"))),
         PATH => Some(page()),
         HISTORY_PATH => Some(content(JSON, surface.metrics.history.text())),
         _ => None,

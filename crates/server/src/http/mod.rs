@@ -14,11 +14,11 @@ use crate::gateway::{self, socket};
 use crate::{metrics_page, v2};
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
-use http::header::{ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
+use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::{ConnectionInfo, Sent};
 use quorate_net::grpc::body::{Answering, ReplyBody};
-use quorate_net::reply::{JSON, content, refusal, version_text};
+use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
 use quorate_net::routes::{self, asked_path};
 use std::future::ready;
 use std::io::Read;
@@ -26,8 +26,6 @@ use std::sync::Arc;
 
 const METRICS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
-
-const NO_PAGE: &str = "404 page not found\n";
 
 /// Answers a request that is not gRPC.
 pub(crate) fn answer(
@@ -87,7 +85,7 @@ async fn route(
     let plain = path::plain(&path);
     let gateway = surface.http.gateway;
     if request.method() == Method::CONNECT {
-        return refusal(StatusCode::NOT_FOUND, NO_PAGE);
+        return not_found();
     }
     if plain != path || (gateway && plain == routes::ROOT[..routes::ROOT.len() - 1]) {
         let slash = if plain == routes::ROOT[..routes::ROOT.len() - 1] && gateway { "/" } else { "" };
@@ -115,14 +113,16 @@ async fn page(
 ) -> Response<ReplyBody> {
     let found = match answer_watching(surface, method, headers, path, query).await {
         Some(response) => Some(response),
-        None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => Some(method_not_allowed()),
+        None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => {
+            Some(method_not_allowed(Some("GET")))
+        }
         None if path == "/version" => Some(content(JSON, version_text(&surface.backend.reader().cluster_version()))),
         None if surface.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
             Some(Box::pin(profiles::answer(path, query)).await)
         }
         None => debug::answer(surface, path).or_else(|| dashboard::answer(surface, method, headers, path)),
     };
-    found.unwrap_or_else(|| refusal(StatusCode::NOT_FOUND, NO_PAGE))
+    found.unwrap_or_else(not_found)
 }
 
 /// Metrics and health, which `--listen-metrics-urls` serves as well; `None`: another page.
@@ -143,7 +143,7 @@ async fn answer_watching(
     Some(match probe {
         _ if method != Method::GET => {
             tracing::warn!(path, "status-code" = 405_u64, "Health request error");
-            method_not_allowed()
+            method_not_allowed(Some("GET"))
         }
         None => health::health(surface, query).await,
         Some((probe, only)) => health::check(surface, probe, only, query).await,
@@ -165,12 +165,6 @@ fn metrics_page(headers: &HeaderMap, page: String) -> Response<ReplyBody> {
     GzEncoder::new(page.as_bytes(), Compression::fast()).read_to_end(&mut packed).expect("memory can be read");
     let mut response = content(METRICS_TEXT, packed);
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    response
-}
-
-fn method_not_allowed() -> Response<ReplyBody> {
-    let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
     response
 }
 

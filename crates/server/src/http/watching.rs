@@ -3,8 +3,8 @@
 //! The invariant: however many connect here, the client port keeps its own room.
 
 use crate::api::ClientSurface;
-use crate::http::{NO_PAGE, answer_watching};
-use http::{Request, Response, StatusCode};
+use crate::http::answer_watching;
+use http::{Request, Response};
 use hyper::body::Incoming;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection;
@@ -12,7 +12,7 @@ use quorate_net::connection::ConnectionSettings;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::listen::{Listener, accept_all};
 use quorate_net::load::Loads;
-use quorate_net::reply::refusal;
+use quorate_net::reply::not_found;
 use quorate_net::tls::Accepted;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -37,8 +37,6 @@ pub(crate) async fn serve(listener: Listener, surface: Arc<ClientSurface>, stopp
 
 async fn answer(surface: Arc<ClientSurface>, request: Request<Incoming>) -> Response<ReplyBody> {
     let query = request.uri().query().unwrap_or("");
-    match answer_watching(&surface, request.method(), request.headers(), request.uri().path(), query).await {
-        Some(response) => response,
-        None => refusal(StatusCode::NOT_FOUND, NO_PAGE),
-    }
+    let found = answer_watching(&surface, request.method(), request.headers(), request.uri().path(), query).await;
+    found.unwrap_or_else(not_found)
 }

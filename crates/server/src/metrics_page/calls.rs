@@ -8,21 +8,16 @@ use quorate_net::method::Method;
 
 pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
     let metrics = &surface.metrics;
-    let labels = |method: Method| {
-        [
-            label("grpc_method", method.name()),
-            label("grpc_service", method.service()),
-            label("grpc_type", method.kind().name()),
-        ]
-        .join(",")
-    };
     // As in etcd, which registers the first two services late, their methods appear with their first call; the third is ours.
     let is_shown = |method: Method| {
         !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Maintenance")
             || metrics.method(method).started.get() > 0
     };
     let all = || {
-        Method::ALL.iter().filter(|&&method| is_shown(method)).map(|&method| (labels(method), metrics.method(method)))
+        Method::ALL
+            .iter()
+            .filter(|&&method| is_shown(method))
+            .map(|&method| (method_labels(method), metrics.method(method)))
     };
     out.labelled(
         Kind::Counter,
@@ -173,4 +168,10 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
             (count > 0).then(|| ([label("API", api), label("Type", kind)].join(","), count))
         }),
     );
+}
+
+/// The labels of a method in the `grpc_server_*` families.
+pub(crate) fn method_labels(method: Method) -> String {
+    let (name, service, kind) = (method.name(), method.service(), method.kind().name());
+    [label("grpc_method", name), label("grpc_service", service), label("grpc_type", kind)].join(",")
 }

@@ -1,7 +1,7 @@
 //! How long the disk takes.
 
 use crate::api::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, Kind};
+use quorate_member::metrics::exposition::Exposition;
 
 pub(super) fn disk(out: &mut Exposition, surface: &ClientSurface) {
     let metrics = &surface.metrics;
@@ -24,10 +24,4 @@ pub(super) fn disk(out: &mut Exposition, surface: &ClientSurface) {
     ] {
         out.histogram(name, help, [(String::new(), histogram)]);
     }
-    out.single(
-        Kind::Gauge,
-        "etcd_disk_wal_write_bytes_total",
-        "Total number of bytes written in WAL.",
-        metrics.wal_write_bytes.get(),
-    );
 }

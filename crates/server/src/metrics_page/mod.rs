@@ -7,6 +7,7 @@ mod node;
 mod process;
 mod store;
 
+pub(crate) use calls::method_labels;
 pub(crate) use process::figures;
 
 use crate::api::ClientSurface;

@@ -115,23 +115,10 @@ fn apply(out: &mut Exposition, surface: &ClientSurface, applied_index: u64) {
         "The latency distributions of v2 apply called by backend. Here: each command's share of its entry's time.",
         parts.filter(|(_, histogram)| histogram.count() > 0),
     );
-    out.histogram(
-        "quorate_apply_entry_duration_seconds",
-        "Times of applying one committed entry, which holds many commands. While it is applied, everything behind it waits.",
-        [(String::new(), &metrics.entry_seconds)],
+    out.single(
+        Kind::Gauge,
+        "quorate_apply_lag_entries",
+        "Committed entries that this member has not applied yet; what grows here is what callers wait for.",
+        surface.backend.commit_index().saturating_sub(applied_index),
     );
-    for (name, help, value) in [
-        (
-            "quorate_apply_lag_entries",
-            "Committed entries that this member has not applied yet; what grows here is what callers wait for.",
-            surface.backend.commit_index().saturating_sub(applied_index),
-        ),
-        (
-            "etcd_server_snapshot_apply_in_progress_total",
-            "1 if the server is applying the incoming snapshot. 0 if none.",
-            u64::try_from(metrics.snapshots_installing.get()).unwrap_or(0),
-        ),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Owns no state. Invariant: what a document does not grant is denied, and a pattern without a letter grants nothing.
 
-use super::json::put_string;
+use super::json::{put_all, put_string};
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -97,18 +97,10 @@ fn patterns(fields: &Map<String, Value>, name: &str) -> Result<Option<Patterns>,
 }
 
 fn put_list(out: &mut Vec<u8>, list: &List) {
-    let Some(entries) = list else {
-        out.extend_from_slice(b"null");
-        return;
-    };
-    out.push(b'[');
-    for (position, entry) in entries.iter().enumerate() {
-        if position > 0 {
-            out.push(b',');
-        }
-        put_string(out, entry.as_bytes());
+    match list {
+        Some(entries) => put_all(out, entries, |out, entry| put_string(out, entry.as_bytes())),
+        None => out.extend_from_slice(b"null"),
     }
-    out.push(b']');
 }
 
 /// An empty list is left out.

@@ -3,7 +3,7 @@
 use super::account::{List, Malformed, Patterns, Role, User};
 use super::accounts::{Accounts, Failure};
 use super::gate::Asker;
-use super::json::put_string;
+use super::json::{put_all, put_string};
 use super::keys::failure as tree_failure;
 use super::members::INTERNAL;
 use super::{check_method, collected, json_content, message, not_found, plain_message, set_cluster_id, unauthorized};
@@ -116,18 +116,6 @@ async fn enable(surface: &ClientSurface, method: &Method) -> Told {
         _ => accounts.disable().await.map(|()| String::new())?,
     };
     Ok((StatusCode::OK, line.into()))
-}
-
-/// Writes a list with commas.
-fn put_all<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    out.push(b'[');
-    for (position, item) in items.iter().enumerate() {
-        if position > 0 {
-            out.push(b',');
-        }
-        put(out, item);
-    }
-    out.push(b']');
 }
 
 fn put_user(out: &mut Vec<u8>, user: &User, roles: &[Role]) {

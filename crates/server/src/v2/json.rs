@@ -60,14 +60,7 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
     }
     if !image.children.is_empty() {
         field(out, "nodes");
-        out.push(b'[');
-        for (position, child) in image.children.iter().enumerate() {
-            if position > 0 {
-                out.push(b',');
-            }
-            put_image(out, child);
-        }
-        out.push(b']');
+        put_all(out, &image.children, put_image);
     }
     for (name, index) in [("modifiedIndex", image.modified_index), ("createdIndex", image.created_index)] {
         if index != 0 {
@@ -120,6 +113,18 @@ pub(super) fn failure(code: u16, text: &str, cause: &[u8], index: u64) -> Vec<u8
 /// A fault's cause as clients see it.
 pub(super) fn cause(fault: &Fault) -> &[u8] {
     shown(&fault.cause)
+}
+
+/// Writes a list with commas.
+pub(super) fn put_all<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    out.push(b'[');
+    for (position, item) in items.iter().enumerate() {
+        if position > 0 {
+            out.push(b',');
+        }
+        put(out, item);
+    }
+    out.push(b']');
 }
 
 #[cfg(test)]

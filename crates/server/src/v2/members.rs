@@ -6,6 +6,7 @@ use super::{
     TEXT, Unread, check_method, collected, json_content, message, method_not_allowed, set_cluster_id, unauthorized,
 };
 use crate::api::{ClientSurface, cluster};
+use crate::gateway::scan;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::Sent;
@@ -74,7 +75,7 @@ pub(super) async fn answer(
     let mut response = match *request.method() {
         Method::GET => get(surface, name),
         Method::POST => add(surface, request).await,
-        _ if name.is_empty() => method_not_allowed(),
+        _ if name.is_empty() => method_not_allowed(None),
         Method::PUT => update(surface, request, name).await,
         _ => remove(surface, name).await,
     };
@@ -216,7 +217,8 @@ pub(super) fn read_urls(body: &[u8]) -> Result<Vec<String>, String> {
         };
         format!("json: cannot unmarshal {kind} into Go {place}")
     };
-    let document: Value = serde_json::from_slice(body).map_err(|error| syntax(body, &error))?;
+    let document: Value =
+        serde_json::from_slice(body).map_err(|error| scan::fault(body).unwrap_or_else(|| error.to_string()))?;
     let list = match &document {
         Value::Null => None,
         Value::Object(fields) => field(fields, "peerURLs"),
@@ -234,26 +236,6 @@ pub(super) fn read_urls(body: &[u8]) -> Result<Vec<String>, String> {
     };
     let urls = entries.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     if urls.is_empty() { Err("no valid URLs given".to_owned()) } else { Ok(urls) }
-}
-
-/// Go's words for a body that is no JSON.
-fn syntax(body: &[u8], error: &serde_json::Error) -> String {
-    let line = body.split(|&byte| byte == b'\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
-    let found = line.get(error.column().saturating_sub(1)).copied().map(char::from);
-    let Some(found) = found.filter(|_| !error.is_eof()) else {
-        return "unexpected end of JSON input".to_owned();
-    };
-    let told = error.to_string();
-    let place = match told.split(" at line").next().unwrap_or_default() {
-        "trailing characters" => "after top-level value",
-        "key must be a string" => "looking for beginning of object key string",
-        "trailing comma" if found == '}' => "looking for beginning of object key string",
-        "expected `:`" => "after object key",
-        "expected `,` or `}`" => "after object key:value pair",
-        "expected `,` or `]`" => "after array element",
-        _ => "looking for beginning of value",
-    };
-    format!("invalid character {found:?} {place}")
 }
 
 #[cfg(test)]

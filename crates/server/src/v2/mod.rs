@@ -24,7 +24,7 @@ use crate::api::{ClientSurface, Stopping};
 use bytes::{Bytes, BytesMut};
 use form::unescape_path;
 use gate::Asker;
-use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION};
+use http::header::HeaderName;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
@@ -34,7 +34,7 @@ use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::room::{Arriving, NO_ROOM, Room, TOO_SLOW};
 use quorate_net::grpc::status::Status;
-use quorate_net::reply::{content, refusal};
+use quorate_net::reply::{self, JSON, TEXT, content, method_not_allowed, not_found, refusal};
 use quorate_store::v2::{clean, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -42,9 +42,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
 
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
-const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
-const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Whether a path is this module's.
@@ -149,10 +146,6 @@ async fn collect(room: Room, body: Sent, bytes_max: usize) -> Result<Bytes, Unre
     }
 }
 
-fn not_found() -> Response<ReplyBody> {
-    refusal(StatusCode::NOT_FOUND, "404 page not found\n")
-}
-
 /// As Go's router: a path with empty names or dots is asked for again without them.
 fn redirect(head: &Parts, path: &[u8]) -> Option<Response<ReplyBody>> {
     if is_clean(path.strip_suffix(b"/").unwrap_or(path)) {
@@ -165,41 +158,13 @@ fn redirect(head: &Parts, path: &[u8]) -> Option<Response<ReplyBody>> {
     if wanted == path {
         return None;
     }
-    let mut location = form::escape_path(&wanted);
-    if let Some(query) = head.uri.query().filter(|query| !query.is_empty()) {
-        location.push('?');
-        location.push_str(query);
-    }
-    let is_read = matches!(head.method, Method::GET | Method::HEAD);
-    let body = if is_read {
-        let shown = location.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&#34;");
-        format!("<a href=\"{}\">Moved Permanently</a>.\n\n", shown.replace('\'', "&#39;"))
-    } else {
-        String::new()
-    };
-    let mut response = Response::new(ReplyBody::Content(body.into()));
-    *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-    if is_read {
-        response.headers_mut().insert(CONTENT_TYPE, HTML);
-    }
-    let shown = |byte: u8| if byte.is_ascii() { char::from(byte).to_string() } else { format!("%{byte:02x}") };
-    let location: String = location.bytes().map(shown).collect();
-    response.headers_mut().insert(LOCATION, HeaderValue::from_str(&location).ok()?);
-    Some(response)
+    let query = head.uri.query().unwrap_or("");
+    Some(reply::redirect(StatusCode::MOVED_PERMANENTLY, &head.method, &form::escape_path(&wanted), query))
 }
 
 /// `None` when the method is among those allowed.
 fn check_method(method: &Method, allowed: &'static str) -> Option<Response<ReplyBody>> {
-    if allowed.split(',').any(|name| name == method.as_str()) {
-        return None;
-    }
-    let mut response = method_not_allowed();
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
-    Some(response)
-}
-
-fn method_not_allowed() -> Response<ReplyBody> {
-    refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+    allowed.split(',').all(|name| name != method.as_str()).then(|| method_not_allowed(Some(allowed)))
 }
 
 fn json_content(surface: &ClientSurface, status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {

@@ -19,7 +19,7 @@ use crate::proxy::discover::discover;
 use crate::service::tell_ready;
 use cache::Cache;
 use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{HeaderMap, Request, Response, StatusCode, Version};
+use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
 use listing::Listing;
 use namespace::Namespace;
@@ -38,7 +38,7 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, ReusePort, accept_all, claim_all, listen_all};
 use quorate_net::load::Loads;
 use quorate_net::method::Method;
-use quorate_net::reply::refusal;
+use quorate_net::reply::method_not_allowed;
 use quorate_net::tls::{Accepted, Endpoint, Protocol, TlsAcceptor, TlsDialer};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
@@ -232,7 +232,7 @@ async fn answer(
         is_grpc(content_type) && request.version() == Version::HTTP_2 && request.method() == http::Method::POST;
     if only_pages || !is_call {
         if request.method() != http::Method::GET {
-            return refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
+            return method_not_allowed(None);
         }
         let path = request.uri().path();
         if proxy.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {

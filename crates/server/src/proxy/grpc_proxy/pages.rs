@@ -1,17 +1,17 @@
 //! What the proxy serves over plain HTTP: its health and the cluster's, its figures and a member's.
 
 use super::{Proxy, calls};
-use crate::metrics_page::figures;
+use crate::metrics_page::{figures, method_labels};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
-use quorate_member::metrics::exposition::{Exposition, Kind, label};
+use quorate_member::metrics::exposition::{Exposition, Kind};
 use quorate_member::peer::ask;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::method::Method;
-use quorate_net::reply::{content, refusal};
+use quorate_net::reply::{JSON, content, not_found, refusal};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
@@ -23,7 +23,6 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4");
-const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The key that the checks read, as in etcd; whether it exists does not matter.
 const HEALTH_KEY: &[u8] = b"a";
 /// How long a read may take before the cluster counts as not healthy.
@@ -55,7 +54,7 @@ pub(super) async fn answer(proxy: &Arc<Proxy>, path: &str) -> Response<ReplyBody
         "/proxy/health" => health(proxy_health(proxy).await, path),
         "/metrics" => member_metrics(proxy).await,
         "/proxy/metrics" => content(TEXT, own_metrics(proxy)),
-        _ => refusal(StatusCode::NOT_FOUND, "404 page not found\n"),
+        _ => not_found(),
     }
 }
 
@@ -143,19 +142,11 @@ fn own_metrics(proxy: &Proxy) -> String {
         "Responses of watches that the cluster did not have to send once more.",
         proxy.shares.events_spared.load(Relaxed),
     );
-    let labels = |method: Method| {
-        [
-            label("grpc_method", method.name()),
-            label("grpc_service", method.service()),
-            label("grpc_type", method.kind().name()),
-        ]
-        .join(",")
-    };
     out.labelled(
         Kind::Counter,
         "grpc_server_started_total",
         "Total number of RPCs started on the server.",
-        Method::ALL.iter().map(|&method| (labels(method), proxy.calls.0[method as usize].load(Relaxed))),
+        Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls.0[method as usize].load(Relaxed))),
     );
     figures(&mut out, ClientThreads::only_this().tasks());
     out.finish()
