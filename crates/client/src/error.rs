@@ -192,3 +192,18 @@ pub(crate) fn is_compacted(error: &Error) -> bool {
     matches!(error, Error::Refused(cause)
         if matches!(&**cause, etcd_client::Error::GRpcStatus(status) if status.message().contains("compacted")))
 }
+
+#[cfg(test)]
+mod tests {
+    use tonic::{Code, Status};
+
+    // etcd and Quorate send this refusal with different codes.
+    #[test]
+    fn a_busy_server_is_asked_again_under_either_code() {
+        for code in [Code::Unknown, Code::ResourceExhausted] {
+            let is_transient = |text: &str| super::is_transient(&Status::new(code, text).into());
+            assert!(is_transient("etcdserver: too many requests"));
+            assert!(!is_transient("etcdserver: mvcc: database space exceeded"));
+        }
+    }
+}
