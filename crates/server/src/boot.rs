@@ -202,7 +202,7 @@ fn store_files_max(quota_bytes: u64) -> u64 {
 /// Reads certificates and what belongs to them: before the data is touched, for whatever is wrong with them ends the start.
 fn load_tls(config: &Config) -> anyhow::Result<Tls> {
     let acceptor = |endpoint, addresses: &[Address], settings| {
-        let is_asked_for = addresses.iter().any(|address| matches!(address.scheme.as_str(), "https" | "unixs"));
+        let is_asked_for = addresses.iter().any(Address::is_encrypted);
         is_asked_for.then(|| TlsAcceptor::new(endpoint, settings).map(Arc::new)).transpose()
     };
     let suites = config.peer_tls.cipher_suites.join(",");

@@ -16,6 +16,8 @@ pub enum Kind {
     Int,
     /// A 64-bit number that is not negative.
     Uint,
+    /// The same, where etcd's help says `uint32`.
+    Uint32,
     /// Any text.
     Text,
     /// A list of texts, separated by commas; given twice, the lists are joined.
@@ -84,7 +86,7 @@ impl Flag {
         match self.kind {
             Kind::Bool => parse_bool(value).map(drop),
             Kind::Int => parse_int(value, 0).map(drop),
-            Kind::Uint => parse_uint(value, 0).map(drop),
+            Kind::Uint | Kind::Uint32 => parse_uint(value, 0).map(drop),
             Kind::Duration => parse_duration(value).map(drop),
             Kind::Texts => parse_list(value).map(drop),
             Kind::Text => Ok(()),

@@ -57,3 +57,10 @@ fn put_escaped(out: &mut Vec<u8>, text: &[u8], escapes: Escapes) {
         }
     }
 }
+
+/// A string as `encoding/json` writes it.
+pub fn go_string(text: &str) -> String {
+    let mut quoted = Vec::new();
+    put_string(&mut quoted, text.as_bytes(), Escapes::Html);
+    String::from_utf8(quoted).expect("JSON is UTF-8")
+}

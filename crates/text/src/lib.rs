@@ -6,6 +6,7 @@
 mod alert;
 mod duration;
 pub mod flags;
+mod flags_help;
 pub mod io_text;
 pub mod json;
 mod list;
@@ -19,6 +20,7 @@ pub mod word;
 
 pub use alert::alert_text;
 pub use duration::{duration_text, parse_duration, parse_nanoseconds};
+pub use flags_help::flags_help;
 pub use list::parse_list;
 pub use moment::Moment;
 pub use number::{count, counted, lease_text, parse_bool, parse_int, parse_uint, size_text};

@@ -147,7 +147,18 @@ fn split_host_port(authority: &str) -> Option<(&str, &str)> {
     (!host.contains(':')).then_some((host, port))
 }
 
+/// The host without brackets, and the port, of `host:port`.
+pub fn host_and_port(text: &str) -> Option<(&str, u16)> {
+    let (host, port) = text.rsplit_once(':')?;
+    Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
+}
+
 impl Address {
+    /// Whether its scheme asks for TLS.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self.scheme.as_str(), "https" | "unixs")
+    }
+
     /// Whether `host` is the path of a unix socket.
     pub fn is_unix(&self) -> bool {
         self.scheme.starts_with("unix")

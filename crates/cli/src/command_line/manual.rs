@@ -123,7 +123,7 @@ fn option(flag: &Flag) -> String {
     let shorthand = flag.shorthand.map(|letter| format!("-{letter}, ")).unwrap_or_default();
     let value = match flag.kind {
         Kind::Bool => "",
-        Kind::Int | Kind::Uint => "=NUMBER",
+        Kind::Int | Kind::Uint | Kind::Uint32 => "=NUMBER",
         Kind::Text => "=TEXT",
         Kind::Texts => "=TEXT,...",
         Kind::Duration => "=DURATION",

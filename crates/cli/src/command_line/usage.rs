@@ -4,7 +4,8 @@
 //! feed.
 
 use super::tree::Command;
-use quorate_text::flags::{Flag, Kind};
+use quorate_text::flags::Flag;
+use quorate_text::flags_help;
 
 /// What `--help` prints for the last command of the path.
 pub(crate) fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {
@@ -64,13 +65,13 @@ pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) ->
     if path.len() > 1 || command.shows_inherited {
         text.push_str(&format!(
             "\nFlags:\n{}",
-            flags(&own, Some(command.name()).filter(|_| path.len() > 1).unwrap_or(program))
+            flags_help(&own, Some(command.name()).filter(|_| path.len() > 1).unwrap_or(program))
         ));
     }
     let above = path[..path.len() - 1].iter().filter(|command| command.shows_inherited);
     let above: Vec<&Flag> = above.flat_map(|command| command.inherited).collect();
     if !above.is_empty() {
-        text.push_str(&format!("\nGlobal Flags:\n{}", flags(&above, "")));
+        text.push_str(&format!("\nGlobal Flags:\n{}", flags_help(&above, "")));
     }
     if !command.children.is_empty() {
         text.push_str(&format!("\nUse \"{full_name} [command] --help\" for more information about a command.\n"));
@@ -95,39 +96,4 @@ fn children<Action>(children: &[&Command<Action>]) -> String {
         text.push_str(&format!("  {:width$} {}\n", child.name(), child.short));
     }
     text
-}
-
-/// The lines that explain flags, sorted by name; `help_for` adds the help flag of that command.
-pub(crate) fn flags(flags: &[&Flag], help_for: &str) -> String {
-    let mut lines: Vec<(&str, String, String)> =
-        flags.iter().map(|flag| (flag.name, flag_start(flag), explanation(flag))).collect();
-    if !help_for.is_empty() {
-        lines.push(("help", "  -h, --help".to_owned(), format!("help for {help_for}")));
-    }
-    lines.sort_by_key(|(name, _, _)| *name);
-    let width = lines.iter().map(|(_, start, _)| start.len()).max().unwrap_or(0);
-    lines.iter().map(|(_, start, explanation)| format!("{start:width$}   {explanation}\n")).collect()
-}
-
-fn flag_start(flag: &Flag) -> String {
-    let shorthand = flag.shorthand.map_or_else(|| "    ".to_owned(), |letter| format!("-{letter}, "));
-    let kind = match flag.kind {
-        Kind::Bool => "",
-        Kind::Int => " int",
-        Kind::Uint => " uint",
-        Kind::Text => " string",
-        Kind::Texts => " strings",
-        Kind::Duration => " duration",
-    };
-    format!("  {shorthand}--{}{kind}", flag.name)
-}
-
-fn explanation(flag: &Flag) -> String {
-    let default = match (flag.default, flag.kind) {
-        ("", _) => String::new(),
-        (default, Kind::Text) => format!(" (default \"{default}\")"),
-        (default, Kind::Texts) => format!(" (default [{default}])"),
-        (default, _) => format!(" (default {default})"),
-    };
-    format!("{}{default}", flag.help)
 }

@@ -210,7 +210,7 @@ fn list(values: &Values) {
                 let (sign, amount) = text.strip_prefix('-').map_or(("", text), |amount| ("-", amount));
                 format!("{sign}{}", parse_duration(amount).map(duration_text).unwrap_or_default())
             }
-            Kind::Uint | Kind::Text => values.text(flag.name).to_owned(),
+            Kind::Uint | Kind::Uint32 | Kind::Text => values.text(flag.name).to_owned(),
         };
         eprintln!("{}={value}", variable(flag));
     }

@@ -4,7 +4,9 @@ use super::Exit;
 use super::http::{Answer, Asked, Client};
 use super::run::{Context, expect_json, name_and_password};
 use super::show::{print, text};
+use quorate_store::v2::clean_url;
 use quorate_text::percent::escaped;
+use quorate_text::word;
 use serde_json::{Value, json};
 
 fn page(kind: &str, name: &str) -> String {
@@ -152,16 +154,7 @@ pub(super) async fn role_get(context: Context) -> Result<(), Exit> {
 
 /// A path as Go cleans it: absolute, a slash at its end stays.
 fn canonical(path: &str) -> String {
-    let mut parts: Vec<&str> = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    let slash = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
-    format!("/{}{slash}", parts.join("/"))
+    word::from_bytes(&clean_url(&word::bytes(path)))
 }
 
 async fn role_change(context: Context, kind: &str, unchanged: &str) -> Result<(), Exit> {

@@ -4,6 +4,7 @@ use super::http::Asked;
 use super::run::{Context, seconds};
 use super::show::{self, Reply, is_dir, text};
 use super::{Exit, SERVER, USAGE};
+use quorate_store::v2::clean;
 use quorate_text::percent::escaped;
 use quorate_text::word;
 use std::io::Read;
@@ -13,16 +14,8 @@ const FORM: &str = "application/x-www-form-urlencoded";
 /// The path of a key in requests, as Go cleans it: a slash at its end stays.
 pub(super) fn path(key: &str) -> String {
     let bytes = word::bytes(key);
-    let mut parts: Vec<&[u8]> = Vec::new();
-    for part in bytes.split(|&byte| byte == b'/') {
-        match part {
-            b"" | b"." => {}
-            b".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
     let mut path = "/v2/keys".to_owned();
-    for part in parts {
+    for part in clean(&bytes).split(|&byte| byte == b'/').filter(|part| !part.is_empty()) {
         path.push('/');
         path.push_str(&escaped(part).replace('+', "%20"));
     }

@@ -8,10 +8,6 @@ use quorate_text::urls::parse;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-fn told(fault: &Fault) -> Exit {
-    Exit::usage(fault)
-}
-
 /// The members as the cluster lists them.
 ///
 /// # Errors
@@ -31,7 +27,7 @@ pub(super) async fn list(context: Context) -> Result<(), Exit> {
         return Err(Exit::usage("No arguments accepted"));
     }
     let (client, deadline) = (context.client().await?, context.deadline());
-    let members = listed(&client, deadline).await.map_err(|fault| told(&fault))?;
+    let members = listed(&client, deadline).await.map_err(Exit::usage)?;
     let answer = client.ask(&Asked::new("GET", "/v2/members/leader"), deadline).await;
     let leader = answer.and_then(|answer| expect_json(&answer, &[200]));
     let leader = leader.map_err(|fault| Exit::usage(format!("Failed to get leader:  {fault}")))?;
@@ -58,7 +54,7 @@ fn judged(answer: &super::http::Answer, good: u16, told_by: &[u16]) -> Result<Va
     if answer.status == good {
         return Ok(serde_json::from_slice(&answer.body).unwrap_or_default());
     }
-    let document = expect_json(answer, told_by).map_err(|fault| told(&fault))?;
+    let document = expect_json(answer, told_by).map_err(Exit::usage)?;
     Err(Exit::usage(text(&document, "message")))
 }
 
@@ -69,11 +65,11 @@ pub(super) async fn add(context: Context) -> Result<(), Exit> {
     let (client, deadline) = (context.client().await?, context.deadline());
     check_url(url)?;
     let asked = Asked::new("POST", "/v2/members").json(&json!({"peerURLs": [url.trim()]}));
-    let answer = client.ask(&asked, deadline).await.map_err(|fault| told(&fault))?;
+    let answer = client.ask(&asked, deadline).await.map_err(Exit::usage)?;
     let added = judged(&answer, 201, &[409])?;
     let id = text(&added, "id");
     print(&format!("Added member named {name} with ID {id} to cluster\n"))?;
-    let members = listed(&client, deadline).await.map_err(|fault| told(&fault))?;
+    let members = listed(&client, deadline).await.map_err(Exit::usage)?;
     let mut cluster = Vec::new();
     for member in &members {
         let own = if text(member, "id") == id { name } else { text(member, "name") };
@@ -125,7 +121,7 @@ pub(super) async fn update(context: Context) -> Result<(), Exit> {
     urls.iter().try_for_each(|url| check_url(url))?;
     urls.sort_unstable();
     let asked = Asked::new("PUT", format!("/v2/members/{id}")).json(&json!({"peerURLs": urls}));
-    let answer = client.ask(&asked, deadline).await.map_err(|fault| told(&fault))?;
+    let answer = client.ask(&asked, deadline).await.map_err(Exit::usage)?;
     judged(&answer, 204, &[404, 409])?;
     print(&format!("Updated member with ID {id} in cluster\n"))
 }

@@ -5,12 +5,12 @@
 use super::endpoint::{discovery, endpoints, flag_or_variable};
 use super::flags::{self, Given};
 use super::http::{Answer, Asked, Client, Fault};
+use super::show::print;
 use super::tree::{COMMANDS, Command, Doing, FLAGS, OWN_COMMANDS};
 use super::{CONNECTION, Exit, SERVER, help};
 use crate::command_line::Called;
 use crate::ctl::client::{Tls, TlsFiles};
 use crate::ctl::password;
-use crate::ctl::print::write_out;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -34,10 +34,6 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
             exit.code
         }
     }
-}
-
-fn print(text: &str) -> Result<(), Exit> {
-    write_out(text.as_bytes()).map_err(|failure| Exit::usage(failure.message))
 }
 
 /// Wrong use: a page on standard output, and the reason on standard error.

@@ -3,6 +3,7 @@
 use super::http::{Answer, Fault};
 use super::{Exit, SERVER};
 use crate::ctl::print::write_out;
+use quorate_text::json::go_string;
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 
@@ -73,17 +74,6 @@ fn put_node(out: &mut String, node: &Value) {
         let _ = write!(out, ",\"ttl\":{ttl}");
     }
     out.push('}');
-}
-
-/// A string as Go's encoder writes it.
-fn go_string(text: &str) -> String {
-    let mut out = Value::from(text).to_string();
-    for (plain, escaped) in
-        [("<", "\\u003c"), (">", "\\u003e"), ("&", "\\u0026"), ("\u{2028}", "\\u2028"), ("\u{2029}", "\\u2029")]
-    {
-        out = out.replace(plain, escaped);
-    }
-    out
 }
 
 /// Writes to standard output.

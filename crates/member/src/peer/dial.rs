@@ -147,7 +147,7 @@ pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Strea
 }
 
 async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, DialError> {
-    if !is_encrypted(address) {
+    if !address.is_encrypted() {
         return Ok(Stream::Plain(socket));
     }
     let connecting = timeout(ANSWER_TIMEOUT, dialer.connect(socket, host_name(address)));
@@ -177,10 +177,6 @@ fn host_name(address: &Address) -> &str {
     }
     let file = address.host.rsplit('/').next().unwrap_or_default();
     file.split(':').next().filter(|name| !name.is_empty()).unwrap_or("localhost")
-}
-
-fn is_encrypted(address: &Address) -> bool {
-    matches!(address.scheme.as_str(), "https" | "unixs")
 }
 
 /// A connection that the peer upgraded for frames.
@@ -223,7 +219,7 @@ pub(super) async fn upgrade(
     route: &Route,
 ) -> Result<Upgraded, DialError> {
     let host = address.map_or("localhost", host_name);
-    let is_encrypted = address.is_some_and(is_encrypted);
+    let is_encrypted = address.is_some_and(Address::is_encrypted);
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\

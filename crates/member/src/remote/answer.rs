@@ -39,7 +39,7 @@ fn outcome(trailers: Option<&HeaderMap>) -> Result<(), Status> {
 
 impl Answer {
     /// Looks at an answer's head; the error is the call's, if the head says it all.
-    pub(super) fn new(response: Response<Incoming>) -> Result<Self, Status> {
+    pub(crate) fn new(response: Response<Incoming>) -> Result<Self, Status> {
         let (parts, body) = response.into_parts();
         let is_over = match Status::read(&parts.headers) {
             Some(Err(status)) => return Err(status),

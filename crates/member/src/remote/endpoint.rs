@@ -86,7 +86,7 @@ impl Endpoint {
             _ => format!("{host}:{port}"),
         };
         let authority = Authority::try_from(name).unwrap_or_else(|_| Authority::from_static("localhost"));
-        let is_encrypted = matches!(self.address.scheme.as_str(), "https" | "unixs");
+        let is_encrypted = self.address.is_encrypted();
         let scheme = if is_encrypted { Scheme::HTTPS } else { Scheme::HTTP };
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(path).build();
         uri.expect("paths are those of methods")

@@ -5,16 +5,17 @@
 
 use super::{Span, otlp};
 use crate::metrics::Metrics;
+use crate::remote::Answer;
 use crate::spans::TracingConfig;
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
 use bytes::Bytes;
+use http::Request;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_net::grpc::request::framed;
-use quorate_net::grpc::status::percent_decoded;
+use quorate_net::grpc::status::{Status, percent_decoded};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
@@ -26,6 +27,8 @@ use tokio::time::timeout;
 const HEADER_VARIABLES: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS"];
 /// Spans of one request at the most.
 const BATCH_SPANS_MAX: usize = 512;
+/// A message of the collector at the most, bytes.
+const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// How long spans gather.
 const GATHER: Duration = Duration::from_secs(5);
 /// Longest wait for the collector, from the connection to its answer.
@@ -143,15 +146,12 @@ impl Exporter {
             .context("the address makes no URL")?;
         request.headers_mut().extend(self.headers.clone());
         let response = connection.send_request(request).await.context("the request broke")?;
-        ensure!(response.status() == StatusCode::OK, "HTTP status {}", response.status());
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.context("the answer broke")?;
-        let trailers = body.trailers().cloned().unwrap_or_default();
-        let field = |name: &str| trailers.get(name).or_else(|| head.headers.get(name)).and_then(|it| it.to_str().ok());
-        match field("grpc-status") {
-            Some("0") => Ok(()),
-            status => bail!("gRPC status {}: {}", status.unwrap_or("missing"), field("grpc-message").unwrap_or("")),
-        }
+        let answer = async {
+            let mut messages = Answer::new(response)?.messages(ANSWER_BYTES_MAX);
+            while messages.next().await?.is_some() {}
+            Ok(())
+        };
+        answer.await.map_err(|status: Status| anyhow::anyhow!("gRPC status {}: {}", status.code as u8, status.message))
     }
 }
 

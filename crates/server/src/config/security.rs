@@ -135,8 +135,7 @@ fn check_urls(
             _ => {}
         }
     }
-    if client.is_empty() && listening.metrics.iter().any(|address| matches!(address.scheme.as_str(), "https" | "unixs"))
-    {
+    if client.is_empty() && listening.metrics.iter().any(Address::is_encrypted) {
         return Err("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url".to_owned());
     }
     for address in listening.client {

@@ -8,10 +8,18 @@ mod service;
 
 use crate::config::{Config, Finding, parse_cluster};
 use anyhow::{anyhow, ensure};
+use quorate_folder::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::runtime::Runtime;
+
+/// Pause before a service that could not be asked is asked again; it doubles up to the other.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// Members at the most.
+const SIZE_MAX: usize = 1_000;
 
 /// The settings with the first members in them.
 pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow::Result<Cow<'a, Config>> {
@@ -49,4 +57,30 @@ fn settled(members: Vec<String>, size: usize) -> anyhow::Result<BTreeMap<String,
     ensure!(cluster.len() == size, "discovery: found duplicate name: {listed}");
     tracing::info!("found-cluster" = listed, "found all members by the discovery service");
     Ok(cluster)
+}
+
+/// This member's id in the cluster of `token`, and the value under which it registers.
+fn own_entry(config: &Config, token: &str) -> (String, String) {
+    let mut urls = config.initial_advertise_peer_urls.clone();
+    urls.sort();
+    let value = urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",");
+    (format!("{:x}", member_id(&urls, token)), value)
+}
+
+/// Pauses between tries, each longer than the last.
+struct Pauses(Duration);
+
+impl Default for Pauses {
+    fn default() -> Self {
+        Self(RETRY_PAUSE)
+    }
+}
+
+impl Pauses {
+    async fn pause(&mut self, reason: &str) {
+        let seconds = self.0.as_secs();
+        tracing::warn!(reason, "retry-in-seconds" = seconds, "retry connecting to discovery service");
+        tokio::time::sleep(self.0).await;
+        self.0 = (2 * self.0).min(RETRY_PAUSE_MAX);
+    }
 }

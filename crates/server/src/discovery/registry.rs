@@ -3,13 +3,12 @@
 //! Owns the protocol, which is that of etcd's members: `_config/size` below the token's place says how many there are;
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
-use super::settled;
+use super::{Pauses, SIZE_MAX, own_entry, settled};
 use crate::config::{Config, RegistrySettings};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use quorate_folder::member_ids::member_id;
 use quorate_member::remote::{Remote, RemoteSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -30,11 +29,6 @@ use tokio::time::timeout;
 const REGISTRY: &str = "/_etcd/registry";
 /// How long one question for the next member is left open.
 const WAIT_PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before a service that could not be asked is asked again; it doubles up to the other.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
-/// Members at the most.
-const SIZE_MAX: usize = 1_000;
 /// Bytes of the list of members at the most.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -80,10 +74,8 @@ impl Registry<'_> {
     async fn join(&self, config: &Config) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
         self.reach().await?;
         self.log_in().await?;
-        let mut own_urls = config.initial_advertise_peer_urls.clone();
-        own_urls.sort();
-        let own_key = format!("{}/members/{:x}", self.place, member_id(&own_urls, &self.settings.token));
-        let own = own_urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",");
+        let (id, own) = own_entry(config, &self.settings.token);
+        let own_key = format!("{}/members/{id}", self.place);
         self.check(&own_key).await?;
         let put = PutRequest { key: own_key.clone().into(), value: own.clone().into(), ..PutRequest::default() };
         let _: PutResponse = self.ask(Method::Put, &put).await?;
@@ -234,22 +226,4 @@ fn is_passing(status: &Status) -> bool {
         status.code,
         Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted | Code::Aborted | Code::Canceled
     )
-}
-
-/// Pauses between tries, each longer than the last.
-struct Pauses(Duration);
-
-impl Default for Pauses {
-    fn default() -> Self {
-        Self(RETRY_PAUSE)
-    }
-}
-
-impl Pauses {
-    async fn pause(&mut self, reason: &str) {
-        let seconds = self.0.as_secs();
-        tracing::warn!(reason, "retry-in-seconds" = seconds, "retry connecting to discovery service");
-        tokio::time::sleep(self.0).await;
-        self.0 = (2 * self.0).min(RETRY_PAUSE_MAX);
-    }
 }

@@ -3,13 +3,12 @@
 //! Owns the protocol: `_config/size` below the URL says how many there are; each puts a key of its id, with its name and
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
-use super::settled;
+use super::{Pauses, RETRY_PAUSE, SIZE_MAX, own_entry, settled};
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
-use quorate_folder::member_ids::member_id;
 use quorate_member::peer::ask;
 use quorate_net::tls::TlsDialer;
 use quorate_text::urls::Address;
@@ -21,11 +20,6 @@ use std::time::Duration;
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 /// How long one question for the next member is left open.
 const WAIT_PATIENCE: Duration = Duration::from_secs(30);
-/// Pause before a service that could not be asked is asked again; it doubles up to the other.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
-/// Members at the most.
-const SIZE_MAX: usize = 1_000;
 
 /// Registers this member and waits for the others; all of them by name, each with its sorted peer URLs.
 pub(super) async fn join(
@@ -34,10 +28,7 @@ pub(super) async fn join(
     dialer: &TlsDialer,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let service = Service { at: parse_service(url)?, dialer };
-    let mut own_urls = config.initial_advertise_peer_urls.clone();
-    own_urls.sort();
-    let id = format!("{:x}", member_id(&own_urls, url));
-    let own = own_urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",");
+    let (id, own) = own_entry(config, url);
     service.check(&id).await?;
     service.register(&id, &own).await?;
     tracing::info!("discovery-url" = url, "member-id" = id, "registered with the discovery service");
@@ -157,7 +148,7 @@ impl Service<'_> {
 
     /// Asks until there is an answer: the service may start later than its members.
     async fn ask(&self, method: Method, below: &str, form: Option<String>) -> Answer {
-        let mut pause = RETRY_PAUSE;
+        let mut pauses = Pauses::default();
         let mut is_repeated = false;
         loop {
             let request = Request::builder()
@@ -175,10 +166,7 @@ impl Service<'_> {
                 Ok(answer) => format!("it answers {}", answer.status),
                 Err(error) => error.to_string(),
             };
-            let seconds = pause.as_secs();
-            tracing::warn!(reason, "retry-in-seconds" = seconds, "cannot ask the discovery service");
-            tokio::time::sleep(pause).await;
-            pause = (2 * pause).min(RETRY_PAUSE_MAX);
+            pauses.pause(&reason).await;
             is_repeated = true;
         }
     }

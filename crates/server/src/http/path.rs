@@ -2,7 +2,7 @@
 
 use http::{Method, Response, StatusCode};
 use quorate_net::grpc::body::ReplyBody;
-use quorate_store::v2::{clean, is_clean};
+use quorate_store::v2::{clean_url, is_clean};
 use quorate_text::percent::{AsciiSet, PATH, percent_encode};
 use std::borrow::Cow;
 
@@ -11,9 +11,7 @@ pub(super) fn plain(path: &str) -> Cow<'_, str> {
     if path.starts_with('/') && is_clean(path.strip_suffix('/').unwrap_or(path).as_bytes()) {
         return Cow::Borrowed(path);
     }
-    let cleaned = clean(path.as_bytes());
-    let slash = if path.ends_with('/') && cleaned != b"/" { "/" } else { "" };
-    Cow::Owned(format!("{}{slash}", String::from_utf8_lossy(&cleaned)))
+    String::from_utf8_lossy(&clean_url(path.as_bytes())).into_owned().into()
 }
 
 /// Sends the caller to where the path leads.

@@ -14,6 +14,8 @@ use quorate_member::logging;
 use quorate_member::logging::LogFormat;
 use quorate_member::shutdown::pass_over_signals;
 use quorate_text::flags::{Fault, Flag, Kind, Values};
+use quorate_text::flags_help;
+use quorate_text::urls::host_and_port;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 use tcp::{Gateway, Remote};
@@ -21,52 +23,45 @@ use tcp::{Gateway, Remote};
 /// `--retry-delay=0` means this, as in etcd.
 const RETRY_DELAY_OF_ZERO: Duration = Duration::from_secs(300);
 
-const GATEWAY_USAGE: &str = "Usage:
-  etcd gateway start [flags]
-
-Flags:
-      --discovery-srv string        DNS domain used to bootstrap initial cluster
-      --discovery-srv-name string   service name to query when using DNS discovery
-      --endpoints strings           comma separated etcd cluster endpoints (default [127.0.0.1:2379])
-  -h, --help                        help for start
-      --insecure-discovery          accept insecure SRV records
-      --listen-addr string          listen address (default \"127.0.0.1:23790\")
-      --retry-delay duration        duration of delay before retrying failed endpoints (default 1m0s)
-      --trusted-ca-file string      path to the client server TLS CA file for verifying the discovered endpoints when discovery-srv is provided.
-";
-
 static GATEWAY_FLAGS: [Flag; 7] = [
-    Flag::new("discovery-srv", Kind::Text, ""),
-    Flag::new("discovery-srv-name", Kind::Text, ""),
-    Flag::new("endpoints", Kind::Text, "").or("127.0.0.1:2379"),
-    Flag::new("insecure-discovery", Kind::Bool, ""),
-    Flag::new("listen-addr", Kind::Text, "").or("127.0.0.1:23790"),
-    Flag::new("retry-delay", Kind::Duration, "").or("1m"),
-    Flag::new("trusted-ca-file", Kind::Text, ""),
+    Flag::new("discovery-srv", Kind::Text, "DNS domain used to bootstrap initial cluster"),
+    Flag::new("discovery-srv-name", Kind::Text, "service name to query when using DNS discovery"),
+    Flag::new("endpoints", Kind::Texts, "comma separated etcd cluster endpoints").or("127.0.0.1:2379"),
+    Flag::new("insecure-discovery", Kind::Bool, "accept insecure SRV records"),
+    Flag::new("listen-addr", Kind::Text, "listen address").or("127.0.0.1:23790"),
+    Flag::new("retry-delay", Kind::Duration, "duration of delay before retrying failed endpoints").or("1m0s"),
+    Flag::new(
+        "trusted-ca-file",
+        Kind::Text,
+        "path to the client server TLS CA file for verifying the discovered endpoints when discovery-srv is provided.",
+    ),
 ];
 
-/// What is said beside `start`, the one command that a proxy has; without it the user is told of it, and this is the exit
-/// code.
-fn beside_start(program: &str, starts: &str, arguments: &[String]) -> Result<Vec<String>, i32> {
-    if let Some(place) = command_place(arguments)
-        && arguments[place] == "start"
-    {
-        return Ok([&arguments[..place], &arguments[place + 1..]].concat());
-    }
-    let usage = format!(
-        "Usage:\n  etcd {program} [command]\n\nAvailable Commands:\n  start       {starts}\n\nFlags:\n  -h, --help   help for \
-         {program}\n\nUse \"etcd {program} [command] --help\" for more information about a command.\n"
-    );
-    match Values::read(&[], arguments) {
-        Ok(_) | Err(Fault::Help) => {
-            print!("{program} related command\n\n{usage}");
-            Err(0)
+/// The flags of `etcd PROGRAM start`. For any other command line it prints help or an error, and gives the exit code.
+fn start_flags(program: &str, starts: &str, flags: &'static [Flag], arguments: &[String]) -> Result<Values, i32> {
+    let (about, usage, fault) = match command_place(arguments).filter(|&place| arguments[place] == "start") {
+        Some(place) => {
+            let flags: Vec<&Flag> = flags.iter().collect();
+            let usage = format!("Usage:\n  etcd {program} start [flags]\n\nFlags:\n{}", flags_help(&flags, "start"));
+            match Values::read(&flags, &[&arguments[..place], &arguments[place + 1..]].concat()) {
+                Ok(values) => return Ok(values),
+                Err(fault) => (starts.to_owned(), usage, fault),
+            }
         }
-        Err(Fault::Message(message)) => {
-            eprint!("Error: {message}\n{usage}\n{message}\n");
-            Err(1)
+        None => {
+            let usage = format!(
+                "Usage:\n  etcd {program} [command]\n\nAvailable Commands:\n  start       {starts}\n\nFlags:\n{}\n\
+                 Use \"etcd {program} [command] --help\" for more information about a command.\n",
+                flags_help(&[], program)
+            );
+            (format!("{program} related command"), usage, Values::read(&[], arguments).err().unwrap_or(Fault::Help))
         }
+    };
+    match &fault {
+        Fault::Help => print!("{about}\n\n{usage}"),
+        Fault::Message(message) => eprint!("Error: {message}\n{usage}\n{message}\n"),
     }
+    Err(i32::from(fault != Fault::Help))
 }
 
 /// Where the first word is that is neither a flag nor what may be a flag's value. Which flags take one is known only
@@ -85,20 +80,9 @@ fn command_place(arguments: &[String]) -> Option<usize> {
 
 /// `etcd gateway`; the exit code.
 pub(crate) fn gateway(arguments: &[String]) -> i32 {
-    let arguments = match beside_start("gateway", "start the gateway", arguments) {
-        Ok(arguments) => arguments,
-        Err(code) => return code,
-    };
-    let flags = match Values::read(&GATEWAY_FLAGS.each_ref(), &arguments) {
+    let flags = match start_flags("gateway", "start the gateway", &GATEWAY_FLAGS, arguments) {
         Ok(flags) => flags,
-        Err(Fault::Help) => {
-            print!("start the gateway\n\n{GATEWAY_USAGE}");
-            return 0;
-        }
-        Err(Fault::Message(message)) => {
-            eprint!("Error: {message}\n{GATEWAY_USAGE}\n{message}\n");
-            return 1;
-        }
+        Err(code) => return code,
     };
     if let Err(message) = logging::start("info", LogFormat::Json, &["default".to_owned()], None) {
         eprintln!("{message}");
@@ -126,7 +110,7 @@ fn start_gateway(flags: &Values) -> Result<(), String> {
             endpoints.map(parse_endpoint).collect::<Result<Vec<_>, _>>()?
         }
     };
-    let (host, _) = split_host_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
+    let (host, _) = host_and_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
     let places = listen.to_socket_addrs().map_err(|_| format!("failed to resolve listen host: {host}"))?;
     let places: Vec<_> = places.collect();
     for Srv { target, port, .. } in &records {
@@ -157,13 +141,8 @@ fn start_gateway(flags: &Values) -> Result<(), String> {
 fn parse_endpoint(text: &str) -> Result<Srv, String> {
     let place = text.trim().split_once("://").map_or(text.trim(), |(_, rest)| rest);
     let place = place.split('/').next().unwrap_or_default();
-    let (host, port) = split_host_port(place).ok_or_else(|| format!("error parsing endpoint {place:?}"))?;
+    let (host, port) = host_and_port(place).ok_or_else(|| format!("error parsing endpoint {place:?}"))?;
     Ok(Srv { priority: 0, weight: 0, port, target: host.to_owned() })
-}
-
-fn split_host_port(text: &str) -> Option<(&str, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -173,18 +152,19 @@ mod tests {
     #[test]
     fn flags_may_stand_before_the_command() {
         for (line, expected) in [
-            ("start --a=b", Some("--a=b")),
-            ("--a=b start c", Some("--a=b c")),
-            ("--a b start", Some("--a b")),
-            ("-a b start", Some("-a b")),
+            ("start --a=b", Some("b")),
+            ("--a=b start c", Some("b")),
+            ("--a b start", Some("b")),
+            ("-a b start", Some("b")),
             ("--a start", None),
             ("--help start", None),
             ("-- start", None),
             ("stop start", None),
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let beside = beside_start("gateway", "", &words).ok().map(|words| words.join(" "));
-            assert_eq!(beside.as_deref(), expected, "{line}");
+            static FLAGS: [Flag; 1] = [Flag::new("a", Kind::Text, "").short('a')];
+            let read = start_flags("gateway", "", &FLAGS, &words).ok();
+            assert_eq!(read.as_ref().map(|values| values.text("a")), expected, "{line}");
         }
     }
 

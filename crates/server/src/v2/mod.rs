@@ -35,7 +35,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::room::{Arriving, NO_ROOM, Room, TOO_SLOW};
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{self, JSON, TEXT, content, method_not_allowed, not_found, refusal};
-use quorate_store::v2::{clean, is_clean};
+use quorate_store::v2::{clean, clean_url, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -151,10 +151,7 @@ fn redirect(head: &Parts, path: &[u8]) -> Option<Response<ReplyBody>> {
     if is_clean(path.strip_suffix(b"/").unwrap_or(path)) {
         return None;
     }
-    let mut wanted = clean(path);
-    if path.ends_with(b"/") && wanted != b"/" {
-        wanted.push(b'/');
-    }
+    let wanted = clean_url(path);
     if wanted == path {
         return None;
     }

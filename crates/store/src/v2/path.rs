@@ -23,6 +23,15 @@ pub fn clean(path: &[u8]) -> Vec<u8> {
     out
 }
 
+/// [`clean`], but a slash at the end stays, as in a URL.
+pub fn clean_url(path: &[u8]) -> Vec<u8> {
+    let mut cleaned = clean(path);
+    if path.ends_with(b"/") && cleaned != b"/" {
+        cleaned.push(b'/');
+    }
+    cleaned
+}
+
 /// Whether a path is as [`clean`] would leave it, or empty.
 pub fn is_clean(path: &[u8]) -> bool {
     let mut names = path.split(|&byte| byte == b'/');

@@ -2,7 +2,7 @@
 //!
 //! Not here: the texts of single commands. The invariant: none of them needs a server.
 
-use crate::command_line::{select, usage};
+use crate::command_line::select;
 use crate::ctl::client::API_VERSION;
 use crate::ctl::entry::{Invocation, finish};
 use crate::ctl::failure::Failure;
@@ -22,7 +22,7 @@ pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
 /// `options`
 pub(crate) async fn options(_: Invocation) -> Result<(), Failure> {
     let flags: Vec<&Flag> = settings::FLAGS.iter().collect();
-    let flags = usage::flags(&flags, "");
+    let flags = quorate_text::flags_help(&flags, "");
     write_out(format!("The following options can be passed to any command:\n\n{flags}").as_bytes())
 }
 

@@ -17,7 +17,7 @@ use tonic::codegen::{BoxFuture, Service, http::Uri};
 use super::target::{Socket, Target};
 use super::tls::Tls;
 use quorate_net::tls::handshake_text;
-use quorate_text::io_text;
+use quorate_text::{io_text, urls::host_and_port};
 
 /// Bytes in both directions.
 pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -69,7 +69,7 @@ async fn dial_by(target: &Target, tls: Option<&Tls>, heeds_proxy: bool) -> Resul
     match &target.socket {
         Socket::Tcp(address) => {
             let address_here = tcp_address(address);
-            let stream = match split_port(&address_here) {
+            let stream = match host_and_port(&address_here) {
                 Some((host, port)) if heeds_proxy => quorate_dns::connect_by_environment(host, port).await,
                 _ => quorate_dns::connect(&address_here).await,
             };
@@ -102,13 +102,6 @@ async fn protect(stream: impl Transport + 'static, target: &Target, tls: Option<
 /// Go takes an address without a host for this machine.
 fn tcp_address(address: &str) -> String {
     if address.starts_with(':') { format!("localhost{address}") } else { address.to_owned() }
-}
-
-/// The host and the port of an address; `None`: it is none.
-fn split_port(address: &str) -> Option<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    Some((host, port.parse().ok()?))
 }
 
 fn dial_text(error: &io::Error) -> String {

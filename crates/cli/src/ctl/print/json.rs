@@ -8,7 +8,7 @@ use quorate_net::json::{Numbers, tool_text};
 use quorate_proto::descriptor::Described;
 use quorate_proto::etcdserverpb as pb;
 use quorate_text::duration_text;
-use quorate_text::json::{Escapes, put_string};
+use quorate_text::json::go_string as text;
 use std::fmt::Display;
 
 use super::{EndpointHealth, Reply, message};
@@ -72,12 +72,6 @@ fn list(values: impl Iterator<Item = String>) -> String {
 /// A list that Go never made is null.
 fn list_or_null(values: impl ExactSizeIterator<Item = String>) -> String {
     if values.len() == 0 { "null".to_owned() } else { list(values) }
-}
-
-fn text(value: &str) -> String {
-    let mut quoted = Vec::new();
-    put_string(&mut quoted, value.as_bytes(), Escapes::Html);
-    String::from_utf8(quoted).expect("JSON is UTF-8")
 }
 
 fn health(EndpointHealth { endpoint, took, error }: &EndpointHealth) -> String {

@@ -14,8 +14,8 @@ mod watch;
 
 use crate::api::{response, unknown};
 use crate::http::profiles;
-use crate::proxy::beside_start;
 use crate::proxy::discover::discover;
+use crate::proxy::start_flags;
 use crate::service::tell_ready;
 use cache::Cache;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -42,7 +42,7 @@ use quorate_net::reply::method_not_allowed;
 use quorate_net::tls::{Accepted, Endpoint, Protocol, TlsAcceptor, TlsDialer};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
-use quorate_text::flags::{Fault, Values};
+use quorate_text::flags::Values;
 use quorate_text::urls::parse_endpoint;
 use settings::Settings;
 use std::sync::Arc;
@@ -87,20 +87,9 @@ fn passes(status: &Status, metadata: &HeaderMap) -> bool {
 
 /// `etcd grpc-proxy`; the exit code.
 pub(crate) fn grpc_proxy(arguments: &[String]) -> i32 {
-    let arguments = match beside_start("grpc-proxy", "start the grpc proxy", arguments) {
-        Ok(arguments) => arguments,
-        Err(code) => return code,
-    };
-    let flags = match settings::read_flags(&arguments) {
+    let flags = match start_flags("grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments) {
         Ok(flags) => flags,
-        Err(Fault::Help) => {
-            print!("start the grpc proxy\n\n{}", settings::usage());
-            return 0;
-        }
-        Err(Fault::Message(message)) => {
-            eprint!("Error: {message}\n{}\n{message}\n", settings::usage());
-            return 1;
-        }
+        Err(code) => return code,
     };
     let level = if flags.is_set("debug") { "debug" } else { "info" };
     let started = logging::start(level, LogFormat::Json, &["default".to_owned()], None)

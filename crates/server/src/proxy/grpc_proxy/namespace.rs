@@ -15,6 +15,7 @@ use quorate_proto::etcdserverpb::{
     RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_store::range::prefix_end;
 
 /// Levels of transactions in each other; the cluster has its own, lower bound.
 const TXN_LEVELS_MAX: usize = 1_024;
@@ -44,29 +45,25 @@ impl Namespace {
 
     /// A request as the cluster gets it.
     pub(super) fn request(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
-        Ok(match method {
+        fn edit<M: Message + Default>(
+            method: Method,
+            message: Bytes,
+            change: impl FnOnce(&mut M) -> Result<(), Status>,
+        ) -> Result<Bytes, Status> {
+            let mut request = decode(message, method.shape(), TXN_LEVELS_MAX)?;
+            change(&mut request).map(|()| request.encode_to_vec().into())
+        }
+        match method {
             Method::Range | Method::RangeStream => {
-                let mut request: RangeRequest = decode(message, method.shape(), TXN_LEVELS_MAX)?;
-                self.range(&mut request.key, &mut request.range_end)?;
-                request.encode_to_vec().into()
+                edit(method, message, |RangeRequest { key, range_end, .. }| self.range(key, range_end))
             }
-            Method::Put => {
-                let mut request: PutRequest = decode(message, method.shape(), TXN_LEVELS_MAX)?;
-                self.key(&mut request.key)?;
-                request.encode_to_vec().into()
-            }
+            Method::Put => edit(method, message, |PutRequest { key, .. }| self.key(key)),
             Method::DeleteRange => {
-                let mut request: DeleteRangeRequest = decode(message, method.shape(), TXN_LEVELS_MAX)?;
-                self.range(&mut request.key, &mut request.range_end)?;
-                request.encode_to_vec().into()
+                edit(method, message, |DeleteRangeRequest { key, range_end, .. }| self.range(key, range_end))
             }
-            Method::Txn => {
-                let mut request: TxnRequest = decode(message, method.shape(), TXN_LEVELS_MAX)?;
-                self.txn(&mut request)?;
-                request.encode_to_vec().into()
-            }
-            _ => message,
-        })
+            Method::Txn => edit(method, message, |txn| self.txn(txn)),
+            _ => Ok(message),
+        }
     }
 
     /// A watch as the cluster gets it: without a key it is one of everything that is to be seen.
@@ -76,43 +73,26 @@ impl Namespace {
 
     /// An answer as the client gets it.
     pub(super) fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, Status> {
-        let unreadable = |_| Status::new(Code::Internal, "the server's answer is no message");
-        Ok(match method {
-            Method::Range => {
-                let mut answer = RangeResponse::decode(message).map_err(unreadable)?;
-                self.strip_all(&mut answer.kvs);
-                answer.encode_to_vec().into()
-            }
-            Method::RangeStream => {
-                let mut answer = RangeStreamResponse::decode(message).map_err(unreadable)?;
-                if let Some(range) = &mut answer.range_response {
-                    self.strip_all(&mut range.kvs);
-                }
-                answer.encode_to_vec().into()
-            }
-            Method::Put => {
-                let mut answer = PutResponse::decode(message).map_err(unreadable)?;
-                self.strip_all(answer.prev_kv.as_mut_slice());
-                answer.encode_to_vec().into()
-            }
-            Method::DeleteRange => {
-                let mut answer = DeleteRangeResponse::decode(message).map_err(unreadable)?;
-                self.strip_all(&mut answer.prev_kvs);
-                answer.encode_to_vec().into()
-            }
-            Method::Txn => {
-                let mut answer = TxnResponse::decode(message).map_err(unreadable)?;
-                self.strip_txn(&mut answer);
-                answer.encode_to_vec().into()
-            }
-            Method::LeaseTimeToLive => {
-                let mut answer = LeaseTimeToLiveResponse::decode(message).map_err(unreadable)?;
-                answer.keys.retain(|key| key.starts_with(&self.prefix));
-                answer.keys.iter_mut().for_each(|key| self.strip(key));
-                answer.encode_to_vec().into()
-            }
-            _ => message,
-        })
+        fn edit<M: Message + Default>(message: Bytes, change: impl FnOnce(&mut M)) -> Result<Bytes, Status> {
+            let unreadable = |_| Status::new(Code::Internal, "the server's answer is no message");
+            let mut answer = M::decode(message).map_err(unreadable)?;
+            change(&mut answer);
+            Ok(answer.encode_to_vec().into())
+        }
+        match method {
+            Method::Range => edit(message, |RangeResponse { kvs, .. }| self.strip_all(kvs)),
+            Method::RangeStream => edit(message, |RangeStreamResponse { range_response }| {
+                range_response.iter_mut().for_each(|range| self.strip_all(&mut range.kvs));
+            }),
+            Method::Put => edit(message, |PutResponse { prev_kv, .. }| self.strip_all(prev_kv.as_mut_slice())),
+            Method::DeleteRange => edit(message, |DeleteRangeResponse { prev_kvs, .. }| self.strip_all(prev_kvs)),
+            Method::Txn => edit(message, |txn| self.strip_txn(txn)),
+            Method::LeaseTimeToLive => edit(message, |LeaseTimeToLiveResponse { keys, .. }| {
+                keys.retain(|key| key.starts_with(&self.prefix));
+                keys.iter_mut().for_each(|key| self.strip(key));
+            }),
+            _ => Ok(message),
+        }
     }
 
     /// The same for what a watcher is told.
@@ -144,21 +124,10 @@ impl Namespace {
     fn placed(&self, key: &[u8], end: &[u8]) -> (Bytes, Bytes) {
         let end = match end {
             [] => Bytes::new(),
-            [0] => self.end(),
+            [0] => prefix_end(&self.prefix).into(),
             end => [&self.prefix[..], end].concat().into(),
         };
         ([&self.prefix[..], key].concat().into(), end)
-    }
-
-    /// The first key behind all that have the prefix.
-    fn end(&self) -> Bytes {
-        let kept = self.prefix.iter().rposition(|&byte| byte < u8::MAX).map_or(0, |last| last + 1);
-        let mut end = self.prefix[..kept].to_vec();
-        match end.last_mut() {
-            Some(last) => *last += 1,
-            None => end.push(0),
-        }
-        end.into()
     }
 
     fn txn(&self, txn: &mut TxnRequest) -> Result<(), Status> {
@@ -215,8 +184,8 @@ mod tests {
         assert_eq!(places("a/", "k", "l"), pair("a/k", "a/l"));
         assert_eq!(places("a/", "\0", "\0"), pair("a/\0", "a0"));
         let namespace = Namespace { prefix: Bytes::from_static(b"a\xff\xff") };
-        assert_eq!(namespace.end(), &b"b"[..]);
-        assert_eq!(Namespace { prefix: Bytes::from_static(b"\xff") }.end(), &b"\0"[..]);
+        assert_eq!(namespace.placed(b"", b"\0").1, &b"b"[..]);
+        assert_eq!(Namespace { prefix: Bytes::from_static(b"\xff") }.placed(b"", b"\0").1, &b"\0"[..]);
     }
 
     #[test]

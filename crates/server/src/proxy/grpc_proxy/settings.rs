@@ -2,91 +2,59 @@
 
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
-use quorate_text::flags::{self, Fault, Kind, Values};
+use quorate_text::flags::{Flag, Kind, Values};
 use quorate_text::urls::parse_endpoint;
 use quorate_text::urls::{Address, parse as parse_url};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A flag as the help lists it.
-struct Flag {
-    flag: flags::Flag,
-    /// What the help calls its value, and its default; empty: none.
-    value: &'static str,
-    default: &'static str,
-}
-
-const fn flag(name: &'static str, kind: Kind, value: &'static str, default: &'static str, help: &'static str) -> Flag {
-    Flag { flag: flags::Flag::new(name, kind, help), value, default }
-}
-
-const DEFAULT_ADDRESS: &str = "127.0.0.1:23790";
 const SEND_BYTES_MAX_DEFAULT: i64 = 1_572_864;
 
 /// Sorted by name, as in the help.
 #[rustfmt::skip]
-static FLAGS: &[Flag] = &[
-    flag("advertise-client-url", Kind::Text, "string", "\"127.0.0.1:23790\"", "where clients reach this proxy; they are told of it instead of the members"),
-    flag("auto-tls", Kind::Bool, "", "", "serve clients with a self-made certificate, kept in DATA-DIR/fixtures/proxy"),
-    flag("cacert", Kind::Text, "string", "", "authorities of the members' certificates"),
-    flag("cert", Kind::Text, "string", "", "certificate shown to the members; it must have no common name, which would be every client's user"),
-    flag("cert-file", Kind::Text, "string", "", "certificate shown to clients"),
-    flag("client-crl-file", Kind::Text, "string", "", "revocation list for clients' certificates"),
-    flag("data-dir", Kind::Text, "string", "\"default.proxy\"", "folder of the self-made certificate"),
-    flag("debug", Kind::Bool, "", "", "log more"),
-    flag("dial-keepalive-time", Kind::Duration, "duration", "10s", "interval of pings to a member while something is asked of it (0: none)"),
-    flag("dial-keepalive-timeout", Kind::Duration, "duration", "20s", "longest wait for the answer to such a ping"),
-    flag("discovery-srv", Kind::Text, "string", "", "domain whose DNS records list the endpoints"),
-    flag("discovery-srv-name", Kind::Text, "string", "", "suffix of the DNS service name"),
-    flag("enable-pprof", Kind::Bool, "", "", "serve CPU and heap profiles below /debug/pprof/"),
-    flag("endpoints", Kind::Text, "strings", "[127.0.0.1:2379]", "endpoints of the cluster, comma separated"),
-    flag("endpoints-auto-sync-interval", Kind::Duration, "duration", "", "interval at which the endpoints are taken from the cluster's list of members (0: never)"),
-    flag("experimental-enable-grpc-logging", Kind::Bool, "", "", "log every call, without keys and values"),
-    flag("experimental-leasing-prefix", Kind::Text, "string", "", "not served: reads from memory on the strength of leases"),
-    flag("experimental-serializable-ordering", Kind::Bool, "", "", "never answer a serializable read with an older revision than was answered before"),
-    flag("grpc-keepalive-interval", Kind::Duration, "duration", "2h0m0s", "interval of pings to a client (0: none)"),
-    flag("grpc-keepalive-min-time", Kind::Duration, "duration", "5s", "shortest interval between a client's pings"),
-    flag("grpc-keepalive-timeout", Kind::Duration, "duration", "20s", "longest wait for a client's answer to a ping"),
-    flag("insecure-discovery", Kind::Bool, "", "", "use discovered endpoints without a look at their certificates"),
-    flag("insecure-skip-tls-verify", Kind::Bool, "", "", "trust any certificate of a member (for tests)"),
-    flag("key", Kind::Text, "string", "", "key of --cert"),
-    flag("key-file", Kind::Text, "string", "", "key of --cert-file"),
-    flag("listen-addr", Kind::Text, "string", "\"127.0.0.1:23790\"", "where clients connect"),
-    flag("listen-cipher-suites", Kind::Text, "strings", "", "cipher suites of TLS 1.2 for clients, comma separated"),
-    flag("max-concurrent-streams", Kind::Uint, "uint32", "4294967295", "streams that a client may open at once on one connection"),
-    flag("max-recv-bytes", Kind::Int, "int", "2147483647", "bytes of one answer of the cluster"),
-    flag("max-send-bytes", Kind::Int, "int", "1572864", "bytes of one request to the cluster"),
-    flag("metrics-addr", Kind::Text, "string", "", "further URL for /metrics and health"),
-    flag("namespace", Kind::Text, "string", "", "prefix of all keys that clients may see, which they see without it"),
-    flag("permit-without-stream", Kind::Bool, "", "", "ping members also while nothing is asked of them"),
-    flag("resolver-prefix", Kind::Text, "string", "", "prefix below which the proxies of a cluster register, so that clients find all of them"),
-    flag("resolver-ttl", Kind::Int, "int", "", "seconds after which a proxy that is gone is no longer listed"),
-    flag("self-signed-cert-validity", Kind::Uint, "uint", "1", "years that the certificate of --auto-tls is valid"),
-    flag("tls-max-version", Kind::Text, "string", "", "newest version of TLS for clients: TLS1.2 or TLS1.3"),
-    flag("tls-min-version", Kind::Text, "string", "\"TLS1.2\"", "oldest version of TLS for clients: TLS1.2 or TLS1.3"),
-    flag("trusted-ca-file", Kind::Text, "string", "", "authorities of clients' certificates; clients must show one"),
+pub(super) static FLAGS: &[Flag] = &[
+    Flag::new("advertise-client-url", Kind::Text, "where clients reach this proxy; they are told of it instead of the members").or("127.0.0.1:23790"),
+    Flag::new("auto-tls", Kind::Bool, "serve clients with a self-made certificate, kept in DATA-DIR/fixtures/proxy"),
+    Flag::new("cacert", Kind::Text, "authorities of the members' certificates"),
+    Flag::new("cert", Kind::Text, "certificate shown to the members; it must have no common name, which would be every client's user"),
+    Flag::new("cert-file", Kind::Text, "certificate shown to clients"),
+    Flag::new("client-crl-file", Kind::Text, "revocation list for clients' certificates"),
+    Flag::new("data-dir", Kind::Text, "folder of the self-made certificate").or("default.proxy"),
+    Flag::new("debug", Kind::Bool, "log more"),
+    Flag::new("dial-keepalive-time", Kind::Duration, "interval of pings to a member while something is asked of it (0: none)").or("10s"),
+    Flag::new("dial-keepalive-timeout", Kind::Duration, "longest wait for the answer to such a ping").or("20s"),
+    Flag::new("discovery-srv", Kind::Text, "domain whose DNS records list the endpoints"),
+    Flag::new("discovery-srv-name", Kind::Text, "suffix of the DNS service name"),
+    Flag::new("enable-pprof", Kind::Bool, "serve CPU and heap profiles below /debug/pprof/"),
+    Flag::new("endpoints", Kind::Texts, "endpoints of the cluster, comma separated").or("127.0.0.1:2379"),
+    Flag::new("endpoints-auto-sync-interval", Kind::Duration, "interval at which the endpoints are taken from the cluster's list of members (0: never)"),
+    Flag::new("experimental-enable-grpc-logging", Kind::Bool, "log every call, without keys and values"),
+    Flag::new("experimental-leasing-prefix", Kind::Text, "not served: reads from memory on the strength of leases"),
+    Flag::new("experimental-serializable-ordering", Kind::Bool, "never answer a serializable read with an older revision than was answered before"),
+    Flag::new("grpc-keepalive-interval", Kind::Duration, "interval of pings to a client (0: none)").or("2h0m0s"),
+    Flag::new("grpc-keepalive-min-time", Kind::Duration, "shortest interval between a client's pings").or("5s"),
+    Flag::new("grpc-keepalive-timeout", Kind::Duration, "longest wait for a client's answer to a ping").or("20s"),
+    Flag::new("insecure-discovery", Kind::Bool, "use discovered endpoints without a look at their certificates"),
+    Flag::new("insecure-skip-tls-verify", Kind::Bool, "trust any certificate of a member (for tests)"),
+    Flag::new("key", Kind::Text, "key of --cert"),
+    Flag::new("key-file", Kind::Text, "key of --cert-file"),
+    Flag::new("listen-addr", Kind::Text, "where clients connect").or("127.0.0.1:23790"),
+    Flag::new("listen-cipher-suites", Kind::Texts, "cipher suites of TLS 1.2 for clients, comma separated"),
+    Flag::new("max-concurrent-streams", Kind::Uint32, "streams that a client may open at once on one connection").or("4294967295"),
+    Flag::new("max-recv-bytes", Kind::Int, "bytes of one answer of the cluster").or("2147483647"),
+    Flag::new("max-send-bytes", Kind::Int, "bytes of one request to the cluster").or("1572864"),
+    Flag::new("metrics-addr", Kind::Text, "further URL for /metrics and health"),
+    Flag::new("namespace", Kind::Text, "prefix of all keys that clients may see, which they see without it"),
+    Flag::new("permit-without-stream", Kind::Bool, "ping members also while nothing is asked of them"),
+    Flag::new("resolver-prefix", Kind::Text, "prefix below which the proxies of a cluster register, so that clients find all of them"),
+    Flag::new("resolver-ttl", Kind::Int, "seconds after which a proxy that is gone is no longer listed"),
+    Flag::new("self-signed-cert-validity", Kind::Uint, "years that the certificate of --auto-tls is valid").or("1"),
+    Flag::new("tls-max-version", Kind::Text, "newest version of TLS for clients: TLS1.2 or TLS1.3"),
+    Flag::new("tls-min-version", Kind::Text, "oldest version of TLS for clients: TLS1.2 or TLS1.3").or("TLS1.2"),
+    Flag::new("trusted-ca-file", Kind::Text, "authorities of clients' certificates; clients must show one"),
 ];
-
-/// The help, in the form of etcd's.
-pub(super) fn usage() -> String {
-    let mut text = "Usage:\n  etcd grpc-proxy start [flags]\n\nFlags:\n".to_owned();
-    let name = |flag: &Flag| format!("--{} {}", flag.flag.name, flag.value).trim_end().to_owned();
-    let width = FLAGS.iter().map(|flag| name(flag).len()).max().unwrap_or(0);
-    let mut put = |name: &str, help: &str, default: &str| {
-        let default = if default.is_empty() { String::new() } else { format!(" (default {default})") };
-        writeln!(text, "  {name:width$}   {help}{default}", width = width + 4).expect("a string grows");
-    };
-    for (at, flag) in FLAGS.iter().enumerate() {
-        if at > 0 && FLAGS[at - 1].flag.name < "help" && flag.flag.name > "help" {
-            put("-h, --help", "help for start", "");
-        }
-        put(&format!("    {}", name(flag)), flag.flag.help, flag.default);
-    }
-    text
-}
 
 /// What a proxy is told when it starts.
 pub(super) struct Settings {
@@ -113,21 +81,14 @@ pub(super) struct Settings {
     pub(super) logs_calls: bool,
 }
 
-/// Reads the arguments.
-pub(super) fn read_flags(arguments: &[String]) -> Result<Values, Fault> {
-    let flags: Vec<&flags::Flag> = FLAGS.iter().map(|flag| &flag.flag).collect();
-    Values::read(&flags, arguments)
-}
-
 fn path(flags: &Values, name: &str) -> Option<PathBuf> {
     flags.given(name).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 /// Checks what was given; the error is in etcd's words where etcd has the rule.
 pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
-    let text = |name, default| flags.given(name).unwrap_or(default);
-    let advertised = text("advertise-client-url", DEFAULT_ADDRESS).to_owned();
-    let (prefix, ttl) = (text("resolver-prefix", ""), flags.int("resolver-ttl"));
+    let advertised = flags.text("advertise-client-url").to_owned();
+    let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
     if !prefix.is_empty() && ttl < 1 {
         return Err(format!("invalid resolver-ttl {ttl}"));
     }
@@ -137,7 +98,7 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     if !prefix.is_empty() && advertised.is_empty() {
         return Err(format!("invalid advertise-client-url {advertised:?}"));
     }
-    if !text("experimental-leasing-prefix", "").is_empty() {
+    if !flags.text("experimental-leasing-prefix").is_empty() {
         return Err("--experimental-leasing-prefix is not served by Quorate, and ignoring it would let other proxies \
                     answer with old values: leave it out"
             .to_owned());
@@ -155,11 +116,8 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     let scheme = if client_tls.is_empty() { "http" } else { "https" };
     let address =
         |text: &str| parse_url(&format!("{scheme}://{text}")).map_err(|reason| format!("listen-addr: {reason}"));
-    let endpoints = text("endpoints", "127.0.0.1:2379").split(',');
-    let above_zero = |name, default| match flags.given(name).map_or(default, |_| flags.duration(name)) {
-        Duration::ZERO => None,
-        duration => Some(duration),
-    };
+    let endpoints = flags.text("endpoints").split(',');
+    let above_zero = |name| Some(flags.duration(name)).filter(|duration| !duration.is_zero());
     let defaults = ConnectionSettings::default();
     let streams = u32::try_from(flags.uint("max-concurrent-streams"));
     let bytes = |name, default| match flags.int(name) {
@@ -168,8 +126,8 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
     };
     let answer_bytes_max = bytes("max-recv-bytes", i64::from(i32::MAX)).min(i32::MAX as usize);
     Ok(Settings {
-        listen: address(text("listen-addr", DEFAULT_ADDRESS))?,
-        listen_metrics: match text("metrics-addr", "") {
+        listen: address(flags.text("listen-addr"))?,
+        listen_metrics: match flags.text("metrics-addr") {
             "" => None,
             url => Some(parse_url(url).map_err(|reason| format!("metrics-addr: {reason}"))?),
         },
@@ -178,25 +136,23 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
             .collect::<Result<_, _>>()
             .map_err(|reason| format!("endpoints: {reason}"))?,
         is_encrypted,
-        sync_interval: above_zero("endpoints-auto-sync-interval", Duration::ZERO),
-        keep_alive: above_zero("dial-keepalive-time", Duration::from_secs(10)).map(|interval| {
-            let timeout = above_zero("dial-keepalive-timeout", Duration::from_secs(20));
+        sync_interval: above_zero("endpoints-auto-sync-interval"),
+        keep_alive: above_zero("dial-keepalive-time").map(|interval| {
+            let timeout = above_zero("dial-keepalive-timeout");
             // As in gRPC-Go, which members count on.
             (interval.max(Duration::from_secs(10)), timeout.unwrap_or(Duration::from_secs(20)))
         }),
         pings_idle: flags.is_set("permit-without-stream"),
         connection: ConnectionSettings {
             concurrent_streams_max: streams.ok().filter(|&streams| streams > 0).unwrap_or(u32::MAX),
-            keep_alive_interval: above_zero("grpc-keepalive-interval", defaults.keep_alive_interval)
+            keep_alive_interval: above_zero("grpc-keepalive-interval")
                 .map_or(defaults.keep_alive_interval, |interval| interval.max(Duration::from_secs(1))),
-            keep_alive_timeout: above_zero("grpc-keepalive-timeout", defaults.keep_alive_timeout)
-                .unwrap_or(defaults.keep_alive_timeout),
-            ping_interval_min: above_zero("grpc-keepalive-min-time", Duration::from_secs(5))
-                .unwrap_or(defaults.ping_interval_min),
+            keep_alive_timeout: above_zero("grpc-keepalive-timeout").unwrap_or(defaults.keep_alive_timeout),
+            ping_interval_min: above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
         },
         request_bytes_max: bytes("max-send-bytes", SEND_BYTES_MAX_DEFAULT),
         answer_bytes_max,
-        namespace: text("namespace", "").to_owned(),
+        namespace: flags.text("namespace").to_owned(),
         advertised,
         resolver_prefix: prefix.to_owned(),
         resolver_ttl_seconds: ttl,
@@ -208,8 +164,7 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
 }
 
 fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
-    let validity_years =
-        flags.given("self-signed-cert-validity").map_or(1, |_| flags.uint("self-signed-cert-validity"));
+    let validity_years = flags.uint("self-signed-cert-validity");
     if flags.is_set("auto-tls") && validity_years == 0 {
         return Err("selfSignedCertValidity is invalid,it should be greater than 0".to_owned());
     }
@@ -235,8 +190,8 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     if !flags.is_set("auto-tls") {
         return Ok(common);
     }
-    let folder = flags.given("data-dir").unwrap_or("default.proxy");
-    let listen = flags.given("listen-addr").unwrap_or(DEFAULT_ADDRESS);
+    let folder = flags.text("data-dir");
+    let listen = flags.text("listen-addr");
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
     let generated = GeneratedCertificate {
         folder: PathBuf::from(folder).join("fixtures").join("proxy"),
@@ -265,7 +220,7 @@ mod tests {
 
     fn resolved(line: &str) -> Result<Settings, String> {
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        resolve(&read_flags(&words).expect("good flags"))
+        resolve(&Values::read(&FLAGS.iter().collect::<Vec<_>>(), &words).expect("good flags"))
     }
 
     #[test]
@@ -303,6 +258,6 @@ mod tests {
         let encrypted = resolved("--insecure-skip-tls-verify --endpoints a:1,http://b:2").expect("good");
         let endpoints: Vec<String> = encrypted.endpoints.iter().map(Address::to_string).collect();
         assert_eq!(endpoints, ["https://a:1", "http://b:2"]);
-        assert!(FLAGS.is_sorted_by_key(|flag| flag.flag.name));
+        assert!(FLAGS.is_sorted_by_key(|flag| flag.name));
     }
 }
