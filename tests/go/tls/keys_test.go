@@ -49,8 +49,9 @@ func TestTheProxyReachesMembersThatInsistOnTLS13(t *testing.T) {
 		s, proxy := server(t, binary, authority, "--tls-min-version=TLS1.3"), NewServer(t, binary, "proxy")
 		s.Start("", "new")
 		s.AwaitReady()
+		own := authority.Issue("", nil)
 		Beside(t, binary, "grpc-proxy", "start", "--listen-addr", proxy.Endpoint(), "--advertise-client-url", proxy.Endpoint(),
-			"--endpoints", s.ClientURL, "--cacert", authority.File, "--data-dir", t.TempDir())
+			"--endpoints", s.ClientURL, "--cacert", authority.File, "--cert", own.CertFile, "--key", own.KeyFile, "--data-dir", t.TempDir())
 		_, err := Client(t, proxy).Put(within(t), "a", "b")
 		Must(t, err)
 	})
