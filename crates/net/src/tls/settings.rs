@@ -37,7 +37,7 @@ pub struct TlsSettings {
     pub cipher_suites: Vec<String>,
     /// Oldest version.
     pub version_min: TlsVersion,
-    /// Newest version.
+    /// Newest version. `None` sets no limit.
     pub version_max: Option<TlsVersion>,
 }
 
