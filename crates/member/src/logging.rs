@@ -296,7 +296,7 @@ fn json_text(text: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use std::sync::Arc;
 
@@ -308,7 +308,8 @@ mod tests {
         }
     }
 
-    fn lines(format: LogFormat, emit: impl FnOnce()) -> Vec<String> {
+    /// The lines that `emit` logs on this thread.
+    pub(crate) fn lines(format: LogFormat, emit: impl FnOnce()) -> Vec<String> {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let subscriber = tracing_subscriber::registry().with(Capture(format, lines.clone()));
         tracing::subscriber::with_default(subscriber, emit);

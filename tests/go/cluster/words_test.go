@@ -77,28 +77,3 @@ func TestTimeoutsHaveEtcdsWords(t *testing.T) {
 		}
 	})
 }
-
-func TestDroppedMessagesHaveEtcdsWords(t *testing.T) {
-	OnBoth(t, func(t *testing.T, binary string) {
-		c := StartCluster(t, binary, 3)
-		leader := c.Leader()
-		client := Client(t, leader)
-		c.Followers()[0].Pause()
-		// The values fill the sockets. Then each read sends a heartbeat, which has to wait in the queue.
-		for range 16 {
-			_, err := client.Put(within(t), "large", strings.Repeat("v", 1<<20))
-			Must(t, err)
-		}
-		Eventually(t, 2*ReadyLimit, "a full queue", func() error {
-			for range 500 {
-				if _, err := client.Get(within(t), "a"); err != nil {
-					return err
-				}
-			}
-			if !strings.Contains(leader.LogText(), "dropped internal Raft message since sending buffer is full") {
-				return Wanted("no message was dropped")
-			}
-			return nil
-		})
-	})
-}

@@ -555,12 +555,31 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logging::{LogFormat, tests::lines};
+    use quorate_proto::quoratepb::RaftMessage;
     use tokio::io::AsyncReadExt;
 
     async fn connected() -> (TcpStream, TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listen");
         let to = TcpStream::connect(listener.local_addr().expect("address")).await.expect("connect");
         (to, listener.accept().await.expect("accept").0)
+    }
+
+    /// Alerts look for these words. In a cluster, a stalled connection may end before its queue is full, so none runs here.
+    #[test]
+    fn a_full_queue_is_logged_in_etcds_words() {
+        let link = Link::new(0xab, Vec::new(), Arc::new(Mailbox::default()), Arc::default());
+        let message = PeerMessage { kind: Some(peer_message::Kind::Raft(RaftMessage::default())) };
+        let logged = lines(LogFormat::Json, || {
+            for _ in 0..=QUEUE_FRAMES_MAX {
+                link.send(&message);
+            }
+        });
+        let [line] = &logged[..] else { panic!("one message is dropped: {logged:?}") };
+        let line: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        assert_eq!(line["msg"], "dropped internal Raft message since sending buffer is full (overloaded network)");
+        assert_eq!(line["level"], "warn");
+        assert_eq!(line["remote-peer-id"], "ab");
     }
 
     #[test]
