@@ -6,6 +6,9 @@
 //! The log's syncs are what callers wait for, and each waits for what else is on its way to the disk. So much that was written
 //! does not lie about until somebody syncs it, and deleted files do not free their space all at once.
 
+#[cfg(target_os = "linux")]
+mod page_cache;
+
 use quorate_store::disk::{Disk, DiskFile};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -337,10 +340,7 @@ impl DiskFile for RealFile {
     }
     #[cfg(target_os = "linux")]
     fn forget_cached(&self) {
-        use rustix::fs::{Advice, fadvise};
-        // Only what is written can be forgotten. An error is that of an earlier write: what is read tells what it cost.
-        let _ = self.file().sync_data();
-        let _ = fadvise(self.file(), 0, None, Advice::DontNeed);
+        page_cache::forget(self.file());
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;

@@ -1,0 +1,45 @@
+//! Drops a file from Linux's page cache without making it unreadable.
+//!
+//! After a failed write-back, ext4 may be left with blocks that never got a place on the disk. Once their pages are dropped,
+//! reading them fails until they are written again or the file system is mounted again. So the cache is dropped piece by piece,
+//! and such blocks are written again with the bytes that the cache held.
+
+use rustix::fs::{Advice, fadvise};
+use std::fs::File;
+use std::io;
+use std::num::NonZeroU64;
+use std::os::unix::fs::FileExt;
+
+/// Bytes that are copied and dropped at a time.
+const PIECE_BYTES: usize = 2 << 20;
+/// A block of the file system. Writing a whole one needs no read.
+const BLOCK_BYTES: usize = 4096;
+
+/// Lets the next reads of `file` come from the disk. Errors are left to the reads and the sync that follow.
+pub(super) fn forget(file: &File) {
+    // Only what is written can be forgotten. An error is that of an earlier write.
+    let _ = file.sync_data();
+    // Rewritten blocks stay cached, since their write-back may fail again.
+    if !matches!(rewrite_unreadable(file), Ok(1..)) {
+        let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
+}
+
+/// Writes the blocks again that only the cache can deliver, and returns their number.
+fn rewrite_unreadable(file: &File) -> io::Result<usize> {
+    let length = file.metadata()?.len();
+    let (mut buffer, mut probe) = (vec![0; PIECE_BYTES], [0; BLOCK_BYTES]);
+    let mut rewritten = 0;
+    for start in (0..length).step_by(PIECE_BYTES) {
+        let cached = &mut buffer[..(length - start).min(PIECE_BYTES as u64) as usize];
+        file.read_exact_at(cached, start)?;
+        fadvise(file, start, NonZeroU64::new(PIECE_BYTES as u64), Advice::DontNeed)?;
+        for (block, offset) in cached.chunks(BLOCK_BYTES).zip((start..).step_by(BLOCK_BYTES)) {
+            if file.read_exact_at(&mut probe[..block.len()], offset).is_err() {
+                file.write_all_at(block, offset)?;
+                rewritten += 1;
+            }
+        }
+    }
+    Ok(rewritten)
+}
