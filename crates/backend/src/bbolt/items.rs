@@ -18,9 +18,9 @@ pub enum FileError {
     /// It is broken.
     #[error("page {page}: {what}")]
     Corrupt {
-        /// Where.
+        /// The number of the damaged page.
         page: u64,
-        /// What was found.
+        /// A description of the damage.
         what: String,
     },
 }
