@@ -3,6 +3,7 @@
 //! Not here: reading words against it (`select`) and writing it out (`usage`). The invariant: names are unique among
 //! the children of one command, and only commands without children do something.
 
+use futures::future::LocalBoxFuture;
 use quorate_text::flags::{Flag, Hint};
 
 /// A command, with what it needs to be found, explained and run. `Action` is what the tool runs for it.
@@ -69,8 +70,53 @@ impl<Action> Command<Action> {
         leaf
     }
 
+    /// The same command under a heading of its parent's list.
+    pub(crate) const fn group(mut self, group: &'static str) -> Self {
+        self.group = group;
+        self
+    }
+
+    /// The same command with a longer text at the start of its help.
+    pub(crate) const fn long(mut self, long: &'static str) -> Self {
+        self.long = long;
+        self
+    }
+
+    /// The same command with flags of its own.
+    pub(crate) const fn flags(mut self, flags: &'static [Flag]) -> Self {
+        self.flags = flags;
+        self
+    }
+
+    /// The same command with an example for help.
+    pub(crate) const fn lesson(mut self, lesson: &'static str) -> Self {
+        self.lesson = lesson;
+        self
+    }
+
+    /// The same command with these commands below it.
+    pub(crate) const fn children(mut self, children: &'static [Self]) -> Self {
+        self.children = children;
+        self
+    }
+
     /// The word it is called by.
     pub(crate) fn name(&self) -> &'static str {
         self.usage.split(' ').next().unwrap_or_default()
+    }
+}
+
+/// An `async fn` as the action of a command. Each has a future of its own type, so a tree holds them behind this trait.
+pub(crate) trait AsyncAction<Input, Error>: Sync {
+    /// Calls the function.
+    fn start(&self, input: Input) -> LocalBoxFuture<'_, Result<(), Error>>;
+}
+
+impl<Input: 'static, Error, Function> AsyncAction<Input, Error> for Function
+where
+    Function: AsyncFn(Input) -> Result<(), Error> + Sync,
+{
+    fn start(&self, input: Input) -> LocalBoxFuture<'_, Result<(), Error>> {
+        Box::pin(self(input))
     }
 }

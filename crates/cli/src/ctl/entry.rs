@@ -135,7 +135,7 @@ fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(failure::SERVER, format!("cannot start: {error}")))?;
-    let result = runtime.block_on(action(invocation));
+    let result = runtime.block_on(action.start(invocation));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();
     result

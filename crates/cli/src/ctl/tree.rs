@@ -11,12 +11,10 @@ mod members;
 mod recipes;
 mod utility;
 
-use futures::future::LocalBoxFuture;
-
 use super::entry::Invocation;
 use super::failure::Failure;
 use super::settings;
-use crate::command_line::tree::Command;
+use crate::command_line::tree::{AsyncAction, Command};
 use accounts::{AUTH, ROLE, USER};
 use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
 use keys::{COMPACTION, HISTORY, OWN_GET, REVISION, ROLLBACK, TXN};
@@ -29,7 +27,21 @@ pub(crate) use utility::COMPLETION_ONLY;
 use utility::{CHECK, COMPLETION, HELP, MAKE_MIRROR, MAN, OPTIONS, VERSION};
 
 /// What runs for a command.
-pub(crate) type Action = fn(Invocation) -> LocalBoxFuture<'static, Result<(), Failure>>;
+pub(crate) type Action = &'static dyn AsyncAction<Invocation, Failure>;
+
+/// A command that does something. The type of `action` lets callers name any `async fn`.
+const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Command<Action> {
+    Command::leaf(usage, short, action)
+}
+
+/// A command that groups others. Its line in the list of commands ends in etcdctl's hint at its help.
+macro_rules! topic {
+    ($name:literal, $about:literal) => {
+        Command::parent($name, concat!($about, ". Use `etcdctl ", $name, " --help` to see subcommands"), &[])
+            .long($about)
+    };
+}
+use topic;
 
 const KEY_VALUE: &str = "Key-value commands";
 const CLUSTER: &str = "Cluster maintenance commands";
@@ -54,49 +66,46 @@ static OWN_ROOT: Command<Action> = Command {
     inherited: settings::FLAGS,
     shows_inherited: false,
     lesson: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",
-    ..Command::parent(
-        "etcdctl",
-        "",
-        &[
-            COMPACTION,
-            DEL,
-            OWN_GET,
-            HISTORY,
-            LEASE,
-            PUT,
-            REVISION,
-            ROLLBACK,
-            TXN,
-            WATCH,
-            ALARM,
-            BACKUP,
-            DEFRAG,
-            DOWNGRADE,
-            ENDPOINT,
-            HEALTH,
-            IMPORT,
-            OWN_MEMBER,
-            MOVE_LEADER,
-            SNAPSHOT,
-            TOP,
-            DISCOVER,
-            ELECT,
-            LOCK,
-            MEMBERS,
-            OBSERVE,
-            REGISTER,
-            AUTH,
-            ROLE,
-            USER,
-            CHECK,
-            COMPLETION,
-            HELP,
-            MAKE_MIRROR,
-            MAN,
-            OPTIONS,
-            VERSION,
-        ],
-    )
+    children: &[
+        COMPACTION,
+        DEL,
+        OWN_GET,
+        HISTORY,
+        LEASE,
+        PUT,
+        REVISION,
+        ROLLBACK,
+        TXN,
+        WATCH,
+        ALARM,
+        BACKUP,
+        DEFRAG,
+        DOWNGRADE,
+        ENDPOINT,
+        HEALTH,
+        IMPORT,
+        OWN_MEMBER,
+        MOVE_LEADER,
+        SNAPSHOT,
+        TOP,
+        DISCOVER,
+        ELECT,
+        LOCK,
+        MEMBERS,
+        OBSERVE,
+        REGISTER,
+        AUTH,
+        ROLE,
+        USER,
+        CHECK,
+        COMPLETION,
+        HELP,
+        MAKE_MIRROR,
+        MAN,
+        OPTIONS,
+        VERSION,
+    ],
+    ..Command::parent("etcdctl", "", &[])
 };
 
 /// The root of the tree.
@@ -104,37 +113,34 @@ pub(crate) static ROOT: Command<Action> = Command {
     long: "A simple command line client for etcd3.",
     inherited: settings::FLAGS,
     shows_inherited: false,
-    ..Command::parent(
-        "etcdctl",
-        "",
-        &[
-            COMPACTION,
-            DEL,
-            GET,
-            LEASE,
-            PUT,
-            TXN,
-            WATCH,
-            ALARM,
-            DEFRAG,
-            DOWNGRADE,
-            ENDPOINT,
-            MEMBER,
-            MOVE_LEADER,
-            SNAPSHOT,
-            ELECT,
-            LOCK,
-            AUTH,
-            ROLE,
-            USER,
-            CHECK,
-            COMPLETION,
-            HELP,
-            MAKE_MIRROR,
-            OPTIONS,
-            VERSION,
-        ],
-    )
+    children: &[
+        COMPACTION,
+        DEL,
+        GET,
+        LEASE,
+        PUT,
+        TXN,
+        WATCH,
+        ALARM,
+        DEFRAG,
+        DOWNGRADE,
+        ENDPOINT,
+        MEMBER,
+        MOVE_LEADER,
+        SNAPSHOT,
+        ELECT,
+        LOCK,
+        AUTH,
+        ROLE,
+        USER,
+        CHECK,
+        COMPLETION,
+        HELP,
+        MAKE_MIRROR,
+        OPTIONS,
+        VERSION,
+    ],
+    ..Command::parent("etcdctl", "", &[])
 };
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ fn run(command: &Command, path: &str, global: &Given, words: &[String]) -> Resul
     }
     let Doing::Run(action) = &command.action else { return print(&page) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Exit::usage)?;
-    let result = runtime.block_on(action(Context { global: global.clone(), given }));
+    let result = runtime.block_on(action.start(Context { global: global.clone(), given }));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();
     result

@@ -5,11 +5,10 @@
 use super::flags::{Flag, Kind};
 use super::run::Context;
 use super::{Exit, accounts, backup, copy, health, keys, members, watch};
-use std::future::Future;
-use std::pin::Pin;
+use crate::command_line::tree::AsyncAction;
 
 /// What a command does.
-pub(super) type Action = fn(Context) -> Pin<Box<dyn Future<Output = Result<(), Exit>>>>;
+pub(super) type Action = &'static dyn AsyncAction<Context, Exit>;
 
 /// A command.
 pub(super) struct Command {
@@ -74,17 +73,14 @@ const SET_DESCRIPTION: &str = "Set sets the value of a key.
 
    $ set -- <key> <value>";
 
-macro_rules! command {
-    ($name:literal, $usage:literal, $words:literal, $flags:expr, $action:expr) => {
-        Command {
-            name: $name,
-            usage: $usage,
-            words: $words,
-            description: "",
-            flags: $flags,
-            action: Doing::Run(|context| Box::pin($action(context))),
-        }
-    };
+const fn command(
+    name: &'static str,
+    usage: &'static str,
+    words: &'static str,
+    flags: &'static [Flag],
+    action: Action,
+) -> Command {
+    Command { name, usage, words, description: "", flags, action: Doing::Run(action) }
 }
 
 const fn group(name: &'static str, usage: &'static str, commands: &'static [Command]) -> Command {
@@ -92,23 +88,23 @@ const fn group(name: &'static str, usage: &'static str, commands: &'static [Comm
 }
 
 pub(super) const COMMANDS: &[Command] = &[
-    command!("backup", "backup an etcd directory", " ", BACKUP, backup::backup),
-    command!(
+    command("backup", "backup an etcd directory", " ", BACKUP, &backup::backup),
+    command(
         "cluster-health",
         "check the health of the etcd cluster",
         " ",
         &[flag(&["forever", "f"], Kind::Bool, "forever check the health every 10 second until CTRL+C")],
-        health::cluster_health
+        &health::cluster_health,
     ),
-    command!(
+    command(
         "mk",
         "make a new key with a given value",
         "<key> <value>",
         &[flag(&["in-order"], Kind::Bool, "create in-order key under directory <key>"), TTL],
-        keys::mk
+        &keys::mk,
     ),
-    command!("mkdir", "make a new directory", "<key>", &[TTL], keys::mkdir),
-    command!(
+    command("mkdir", "make a new directory", "<key>", &[TTL], &keys::mkdir),
+    command(
         "rm",
         "remove a key or a directory",
         "<key>",
@@ -118,11 +114,11 @@ pub(super) const COMMANDS: &[Command] = &[
             flag(&["with-value"], Kind::Text, "previous value"),
             flag(&["with-index"], Kind::Int, "previous index"),
         ],
-        keys::rm
+        &keys::rm,
     ),
-    command!("rmdir", "removes the key if it is an empty directory or a key-value pair", "<key>", &[], keys::rmdir),
-    command!("get", "retrieve the value of a key", "<key>", &[SORT, QUORUM], keys::get),
-    command!(
+    command("rmdir", "removes the key if it is an empty directory or a key-value pair", "<key>", &[], &keys::rmdir),
+    command("get", "retrieve the value of a key", "<key>", &[SORT, QUORUM], &keys::get),
+    command(
         "ls",
         "retrieve a directory",
         "[key]",
@@ -132,11 +128,11 @@ pub(super) const COMMANDS: &[Command] = &[
             flag(&["p"], Kind::Bool, "append slash (/) to directories"),
             QUORUM,
         ],
-        keys::ls
+        &keys::ls,
     ),
     Command {
         description: SET_DESCRIPTION,
-        ..command!(
+        ..command(
             "set",
             "set the value of a key",
             "<key> <value>",
@@ -145,13 +141,13 @@ pub(super) const COMMANDS: &[Command] = &[
                 flag(&["swap-with-value"], Kind::Text, "previous value"),
                 flag(&["swap-with-index"], Kind::Int, "previous index"),
             ],
-            keys::set
+            &keys::set,
         )
     },
-    command!("setdir", "create a new directory or update an existing directory TTL", "<key>", &[TTL], keys::setdir),
-    command!("update", "update an existing key with a given value", "<key> <value>", &[TTL], keys::update),
-    command!("updatedir", "update an existing directory", "<key> <value>", &[TTL], keys::updatedir),
-    command!(
+    command("setdir", "create a new directory or update an existing directory TTL", "<key>", &[TTL], &keys::setdir),
+    command("update", "update an existing key with a given value", "<key> <value>", &[TTL], &keys::update),
+    command("updatedir", "update an existing directory", "<key> <value>", &[TTL], &keys::updatedir),
+    command(
         "watch",
         "watch a key for changes",
         "<key>",
@@ -160,28 +156,28 @@ pub(super) const COMMANDS: &[Command] = &[
             AFTER_INDEX,
             flag(&["recursive", "r"], Kind::Bool, "returns all values for key and child keys"),
         ],
-        watch::watch
+        &watch::watch,
     ),
-    command!(
+    command(
         "exec-watch",
         "watch a key for changes and exec an executable",
         "<key> <command> [args...]",
         &[AFTER_INDEX, flag(&["recursive", "r"], Kind::Bool, "watch all values for key and child keys")],
-        watch::exec_watch
+        &watch::exec_watch,
     ),
     group(
         "member",
         "member add, remove and list subcommands",
         &[
-            command!("list", "enumerate existing cluster members", " ", &[], members::list),
-            command!("add", "add a new member to the etcd cluster", "<name> <peerURL>", &[], members::add),
-            command!("remove", "remove an existing member from the etcd cluster", "<memberID>", &[], members::remove),
-            command!(
+            command("list", "enumerate existing cluster members", " ", &[], &members::list),
+            command("add", "add a new member to the etcd cluster", "<name> <peerURL>", &[], &members::add),
+            command("remove", "remove an existing member from the etcd cluster", "<memberID>", &[], &members::remove),
+            command(
                 "update",
                 "update an existing member in the etcd cluster",
                 "<memberID> <peerURLs>",
                 &[],
-                members::update
+                &members::update,
             ),
         ],
     ),
@@ -189,24 +185,24 @@ pub(super) const COMMANDS: &[Command] = &[
         "user",
         "user add, grant and revoke subcommands",
         &[
-            command!("add", "add a new user for the etcd cluster", "<user>", &[], accounts::user_add),
-            command!("get", "get details for a user", "<user>", &[], accounts::user_get),
-            command!("list", "list all current users", "<user>", &[], accounts::user_list),
-            command!("remove", "remove a user for the etcd cluster", "<user>", &[], accounts::user_remove),
-            command!("grant", "grant roles to an etcd user", "<user>", ROLES, accounts::user_grant),
-            command!("revoke", "revoke roles for an etcd user", "<user>", ROLES, accounts::user_revoke),
-            command!("passwd", "change password for a user", "<user>", &[], accounts::user_passwd),
+            command("add", "add a new user for the etcd cluster", "<user>", &[], &accounts::user_add),
+            command("get", "get details for a user", "<user>", &[], &accounts::user_get),
+            command("list", "list all current users", "<user>", &[], &accounts::user_list),
+            command("remove", "remove a user for the etcd cluster", "<user>", &[], &accounts::user_remove),
+            command("grant", "grant roles to an etcd user", "<user>", ROLES, &accounts::user_grant),
+            command("revoke", "revoke roles for an etcd user", "<user>", ROLES, &accounts::user_revoke),
+            command("passwd", "change password for a user", "<user>", &[], &accounts::user_passwd),
         ],
     ),
     group(
         "role",
         "role add, grant and revoke subcommands",
         &[
-            command!("add", "add a new role for the etcd cluster", "<role> ", &[], accounts::role_add),
-            command!("get", "get details for a role", "<role>", &[], accounts::role_get),
-            command!("list", "list all roles", " ", &[], accounts::role_list),
-            command!("remove", "remove a role from the etcd cluster", "<role>", &[], accounts::role_remove),
-            command!(
+            command("add", "add a new role for the etcd cluster", "<role> ", &[], &accounts::role_add),
+            command("get", "get details for a role", "<role>", &[], &accounts::role_get),
+            command("list", "list all roles", " ", &[], &accounts::role_list),
+            command("remove", "remove a role from the etcd cluster", "<role>", &[], &accounts::role_remove),
+            command(
                 "grant",
                 "grant path matches to an etcd role",
                 "<role>",
@@ -216,9 +212,9 @@ pub(super) const COMMANDS: &[Command] = &[
                     flag(&["write"], Kind::Bool, "Grant write-only access"),
                     flag(&["readwrite", "rw"], Kind::Bool, "Grant read-write access"),
                 ],
-                accounts::role_grant
+                &accounts::role_grant,
             ),
-            command!(
+            command(
                 "revoke",
                 "revoke path matches for an etcd role",
                 "<role>",
@@ -228,7 +224,7 @@ pub(super) const COMMANDS: &[Command] = &[
                     flag(&["write"], Kind::Bool, "Revoke write access"),
                     flag(&["readwrite", "rw"], Kind::Bool, "Revoke read-write access"),
                 ],
-                accounts::role_revoke
+                &accounts::role_revoke,
             ),
         ],
     ),
@@ -236,8 +232,8 @@ pub(super) const COMMANDS: &[Command] = &[
         "auth",
         "overall auth controls",
         &[
-            command!("enable", "enable auth access controls", " ", &[], accounts::auth_enable),
-            command!("disable", "disable auth access controls", " ", &[], accounts::auth_disable),
+            command("enable", "enable auth access controls", " ", &[], &accounts::auth_enable),
+            command("disable", "disable auth access controls", " ", &[], &accounts::auth_disable),
         ],
     ),
 ];
@@ -251,7 +247,7 @@ const BACKUP: &[Flag] = &[
 ];
 
 /// What etcdctl has not; only of the program by its own name.
-pub(super) const OWN_COMMANDS: &[Command] = &[command!(
+pub(super) const OWN_COMMANDS: &[Command] = &[command(
     "copy",
     "copy the keys of another cluster, with their times to live, while both run",
     " ",
@@ -262,5 +258,5 @@ pub(super) const OWN_COMMANDS: &[Command] = &[command!(
         flag(&["delete"], Kind::Bool, "delete what is in the directory here and not in the other cluster"),
         flag(&["follow", "f"], Kind::Bool, "go on with every change of the other cluster until CTRL+C"),
     ],
-    copy::copy
+    &copy::copy,
 )];

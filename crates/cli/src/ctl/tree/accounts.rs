@@ -1,156 +1,75 @@
 //! `auth`, `role` and `user`.
 
-use super::{AUTHENTICATION, Action};
+use super::{AUTHENTICATION, Action, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{auth, role, user};
 use quorate_text::flags::{Flag, Kind};
 
-pub(super) const AUTH: Command<Action> = Command {
-    group: AUTHENTICATION,
-    long: "Enable or disable authentication",
-    ..Command::parent(
-        "auth",
-        "Enable or disable authentication. Use `etcdctl auth --help` to see subcommands",
-        &[
-            Command {
-                lesson: "PROGRAM --user=root:secret auth disable",
-                ..Command::leaf("disable", "Disables authentication", |run| Box::pin(auth::disable(run)))
-            },
-            Command {
-                lesson: "PROGRAM user add root:secret\nPROGRAM auth enable",
-                ..Command::leaf("enable", "Enables authentication", |run| Box::pin(auth::enable(run)))
-            },
-            Command {
-                lesson: "PROGRAM auth status",
-                ..Command::leaf("status", "Returns authentication status", |run| Box::pin(auth::status(run)))
-            },
-        ],
-    )
-};
+pub(super) const AUTH: Command<Action> =
+    topic!("auth", "Enable or disable authentication").group(AUTHENTICATION).children(&[
+        leaf("disable", "Disables authentication", &auth::disable).lesson("PROGRAM --user=root:secret auth disable"),
+        leaf("enable", "Enables authentication", &auth::enable)
+            .lesson("PROGRAM user add root:secret\nPROGRAM auth enable"),
+        leaf("status", "Returns authentication status", &auth::status).lesson("PROGRAM auth status"),
+    ]);
 
-pub(super) const ROLE: Command<Action> = Command {
-    group: AUTHENTICATION,
-    long: "Role related commands",
-    ..Command::parent(
-        "role",
-        "Role related commands. Use `etcdctl role --help` to see subcommands",
-        &[
-            Command {
-                lesson: "PROGRAM role add reader",
-                ..Command::leaf("add <role name>", "Adds a new role", |run| Box::pin(role::add(run)))
-            },
-            Command {
-                lesson: "PROGRAM role delete reader",
-                ..Command::leaf("delete <role name>", "Deletes a role", |run| Box::pin(role::delete(run)))
-            },
-            Command {
-                lesson: "PROGRAM role get reader",
-                ..Command::leaf("get <role name>", "Gets detailed information of a role", |run| {
-                    Box::pin(role::get(run))
-                })
-            },
-            Command {
-                flags: &[
-                    Flag::new("prefix", Kind::Bool, "grant a prefix permission"),
-                    Flag::new(
-                        "from-key",
-                        Kind::Bool,
-                        "grant a permission of keys that are greater than or equal to the given key using byte compare",
-                    ),
-                ],
-                lesson: "PROGRAM role grant-permission reader read config/ --prefix",
-                ..Command::leaf(
-                    "grant-permission [options] <role name> <permission type> <key> [endkey]",
-                    "Grants a key to a role",
-                    |run| Box::pin(role::grant(run)),
-                )
-            },
-            Command {
-                lesson: "PROGRAM role list",
-                ..Command::leaf("list", "Lists all roles", |run| Box::pin(role::list(run)))
-            },
-            Command {
-                flags: &[
-                    Flag::new("prefix", Kind::Bool, "revoke a prefix permission"),
-                    Flag::new(
-                        "from-key",
-                        Kind::Bool,
-                        "revoke a permission of keys that are greater than or equal to the given key using byte compare",
-                    ),
-                ],
-                lesson: "PROGRAM role revoke-permission reader config/ --prefix",
-                ..Command::leaf("revoke-permission <role name> <key> [endkey]", "Revokes a key from a role", |run| {
-                    Box::pin(role::revoke(run))
-                })
-            },
-        ],
+pub(super) const ROLE: Command<Action> = topic!("role", "Role related commands").group(AUTHENTICATION).children(&[
+    leaf("add <role name>", "Adds a new role", &role::add).lesson("PROGRAM role add reader"),
+    leaf("delete <role name>", "Deletes a role", &role::delete).lesson("PROGRAM role delete reader"),
+    leaf("get <role name>", "Gets detailed information of a role", &role::get).lesson("PROGRAM role get reader"),
+    leaf(
+        "grant-permission [options] <role name> <permission type> <key> [endkey]",
+        "Grants a key to a role",
+        &role::grant,
     )
-};
+    .flags(&[
+        Flag::new("prefix", Kind::Bool, "grant a prefix permission"),
+        Flag::new(
+            "from-key",
+            Kind::Bool,
+            "grant a permission of keys that are greater than or equal to the given key using byte compare",
+        ),
+    ])
+    .lesson("PROGRAM role grant-permission reader read config/ --prefix"),
+    leaf("list", "Lists all roles", &role::list).lesson("PROGRAM role list"),
+    leaf("revoke-permission <role name> <key> [endkey]", "Revokes a key from a role", &role::revoke)
+        .flags(&[
+            Flag::new("prefix", Kind::Bool, "revoke a prefix permission"),
+            Flag::new(
+                "from-key",
+                Kind::Bool,
+                "revoke a permission of keys that are greater than or equal to the given key using byte compare",
+            ),
+        ])
+        .lesson("PROGRAM role revoke-permission reader config/ --prefix"),
+]);
 
-const INTERACTIVE: Flag = Flag {
-    default: "true",
-    ..Flag::new("interactive", Kind::Bool, "Read password from stdin instead of interactive terminal")
-};
+const INTERACTIVE: Flag =
+    Flag::new("interactive", Kind::Bool, "Read password from stdin instead of interactive terminal").or("true");
 
-pub(super) const USER: Command<Action> = Command {
-    group: AUTHENTICATION,
-    long: "User related commands",
-    ..Command::parent(
-        "user",
-        "User related commands. Use `etcdctl user --help` to see subcommands",
-        &[
-            Command {
-                flags: &[
-                    INTERACTIVE,
-                    Flag::new("new-user-password", Kind::Text, "Supply password from the command line flag"),
-                    Flag::new("no-password", Kind::Bool, "Create a user without password (CN based auth only)"),
-                ],
-                lesson: "PROGRAM user add alice\nPROGRAM user add alice:secret",
-                ..Command::leaf("add <user name or user:password> [options]", "Adds a new user", |run| {
-                    Box::pin(user::add(run))
-                })
-            },
-            Command {
-                lesson: "PROGRAM user delete alice",
-                ..Command::leaf("delete <user name>", "Deletes a user", |run| Box::pin(user::delete(run)))
-            },
-            Command {
-                flags: &[Flag::new("detail", Kind::Bool, "Show permissions of roles granted to the user")],
-                lesson: "PROGRAM user get alice --detail",
-                ..Command::leaf("get <user name> [options]", "Gets detailed information of a user", |run| {
-                    Box::pin(user::get(run))
-                })
-            },
-            Command {
-                lesson: "PROGRAM user grant-role alice reader",
-                ..Command::leaf("grant-role <user name> <role name>", "Grants a role to a user", |run| {
-                    Box::pin(user::grant_role(run))
-                })
-            },
-            Command {
-                lesson: "PROGRAM user list",
-                ..Command::leaf("list", "Lists all users", |run| Box::pin(user::list(run)))
-            },
-            Command {
-                flags: &[Flag {
-                    default: "true",
-                    ..Flag::new(
-                        "interactive",
-                        Kind::Bool,
-                        "If true, read password from stdin instead of interactive terminal",
-                    )
-                }],
-                lesson: "PROGRAM user passwd alice",
-                ..Command::leaf("passwd <user name> [options]", "Changes password of user", |run| {
-                    Box::pin(user::change_password(run))
-                })
-            },
-            Command {
-                lesson: "PROGRAM user revoke-role alice reader",
-                ..Command::leaf("revoke-role <user name> <role name>", "Revokes a role from a user", |run| {
-                    Box::pin(user::revoke_role(run))
-                })
-            },
-        ],
-    )
-};
+pub(super) const USER: Command<Action> = topic!("user", "User related commands").group(AUTHENTICATION).children(&[
+    leaf("add <user name or user:password> [options]", "Adds a new user", &user::add)
+        .flags(&[
+            INTERACTIVE,
+            Flag::new("new-user-password", Kind::Text, "Supply password from the command line flag"),
+            Flag::new("no-password", Kind::Bool, "Create a user without password (CN based auth only)"),
+        ])
+        .lesson("PROGRAM user add alice\nPROGRAM user add alice:secret"),
+    leaf("delete <user name>", "Deletes a user", &user::delete).lesson("PROGRAM user delete alice"),
+    leaf("get <user name> [options]", "Gets detailed information of a user", &user::get)
+        .flags(&[Flag::new("detail", Kind::Bool, "Show permissions of roles granted to the user")])
+        .lesson("PROGRAM user get alice --detail"),
+    leaf("grant-role <user name> <role name>", "Grants a role to a user", &user::grant_role)
+        .lesson("PROGRAM user grant-role alice reader"),
+    leaf("list", "Lists all users", &user::list).lesson("PROGRAM user list"),
+    leaf("passwd <user name> [options]", "Changes password of user", &user::change_password)
+        .flags(&[Flag::new(
+            "interactive",
+            Kind::Bool,
+            "If true, read password from stdin instead of interactive terminal",
+        )
+        .or("true")])
+        .lesson("PROGRAM user passwd alice"),
+    leaf("revoke-role <user name> <role name>", "Revokes a role from a user", &user::revoke_role)
+        .lesson("PROGRAM user revoke-role alice reader"),
+]);

@@ -1,13 +1,16 @@
 //! `get`, `put`, `del`, `txn`, `compaction` and `watch`.
 
-use super::{Action, CONSISTENCY, KEY_VALUE};
+use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{history, kv, maintenance, revision, rollback, txn, watch};
 use crate::restored::{BACKUP, KEY_FILE};
 use quorate_text::flags::{Flag, Hint, Kind};
 
-/// `get`; also an operation of a transaction.
-const GET_FLAGS: [Flag; 15] = [
+/// With what etcdctl does not have: the first three.
+const OWN_GET_FLAGS: &[Flag] = &[
+    Flag::new("at", Kind::Text, "Read what was there at a time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
+    BACKUP,
+    KEY_FILE,
     CONSISTENCY,
     Flag::new("order", Kind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)")
         .offering(Hint::OneOf(&["ASCEND", "DESCEND"])),
@@ -27,32 +30,29 @@ const GET_FLAGS: [Flag; 15] = [
     Flag::new("stream", Kind::Bool, "Use the RangeStream RPC"),
 ];
 
-/// With what etcdctl does not have.
-const OWN_GET_FLAGS: [Flag; 18] = {
-    let mut flags =
-        [Flag::new("at", Kind::Text, "Read what was there at a time: \"10m ago\" or \"2026-12-24T10:15:00Z\""); 18];
-    (flags[1], flags[2]) = (BACKUP, KEY_FILE);
-    let mut position = 0;
-    while position < GET_FLAGS.len() {
-        flags[position + 3] = GET_FLAGS[position];
-        position += 1;
-    }
-    flags
-};
+/// `get`; also an operation of a transaction.
+const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(3).1;
 
-pub(super) const OWN_GET: Command<Action> =
-    Command { flags: &OWN_GET_FLAGS, action: Some(|run| Box::pin(kv::get_at(run))), ..GET };
+pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(OWN_GET_FLAGS) };
 
-pub(crate) const GET: Command<Action> = Command {
-    group: KEY_VALUE,
-    flags: &GET_FLAGS,
-    lesson: "PROGRAM get greeting\nPROGRAM get config/ --prefix --keys-only\nPROGRAM get a z --limit=10 --sort-by=MODIFY --order=DESCEND -w json",
-    ..Command::leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", |run| Box::pin(kv::get(run)))
-};
+pub(crate) const GET: Command<Action> =
+    leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", &kv::get)
+        .group(KEY_VALUE)
+        .flags(GET_FLAGS)
+        .lesson(
+            "PROGRAM get greeting\nPROGRAM get config/ --prefix --keys-only\n\
+             PROGRAM get a z --limit=10 --sort-by=MODIFY --order=DESCEND -w json",
+        );
 
 /// `put`; also an operation of a transaction.
-pub(crate) const PUT: Command<Action> = Command {
-    long: "Puts the given key into the store.
+pub(crate) const PUT: Command<Action> = leaf(
+    "put [options] <key> <value> (<value> can also be given from stdin)",
+    "Puts the given key into the store",
+    &kv::put,
+)
+.group(KEY_VALUE)
+.long(
+    "Puts the given key into the store.
 
 A <value> that begins with '-' would be read as a flag; '--' in front of it ends the flags:
 
@@ -63,44 +63,36 @@ Without a <value>, and without --ignore-value, the value is read from standard i
 
   cat file | put <key>
 ",
-    group: KEY_VALUE,
-    flags: &[
-        Flag::new("lease", Kind::Text, "lease ID (in hexadecimal) to attach to the key").or("0"),
-        Flag::new("prev-kv", Kind::Bool, "return the previous key-value pair before modification"),
-        Flag::new("ignore-value", Kind::Bool, "updates the key using its current value"),
-        Flag::new("ignore-lease", Kind::Bool, "updates the key using its current lease"),
-    ],
-    lesson: "PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json",
-    ..Command::leaf(
-        "put [options] <key> <value> (<value> can also be given from stdin)",
-        "Puts the given key into the store",
-        |run| Box::pin(kv::put(run)),
-    )
-};
+)
+.flags(&[
+    Flag::new("lease", Kind::Text, "lease ID (in hexadecimal) to attach to the key").or("0"),
+    Flag::new("prev-kv", Kind::Bool, "return the previous key-value pair before modification"),
+    Flag::new("ignore-value", Kind::Bool, "updates the key using its current value"),
+    Flag::new("ignore-lease", Kind::Bool, "updates the key using its current lease"),
+])
+.lesson("PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json");
 
 /// `del`; also an operation of a transaction.
-pub(crate) const DEL: Command<Action> = Command {
-    group: KEY_VALUE,
-    flags: &[
-        Flag::new("prefix", Kind::Bool, "delete keys with matching prefix"),
-        Flag::new("prev-kv", Kind::Bool, "return deleted key-value pairs"),
-        Flag::new(
-            "from-key",
-            Kind::Bool,
-            "delete keys that are greater than or equal to the given key using byte compare",
-        ),
-        Flag::new("range", Kind::Bool, "delete range of keys"),
-    ],
-    lesson: "PROGRAM del greeting\nPROGRAM del config/ --prefix --prev-kv",
-    ..Command::leaf(
-        "del [options] <key> [range_end]",
-        "Removes the specified key or range of keys [key, range_end)",
-        |run| Box::pin(kv::delete(run)),
-    )
-};
+pub(crate) const DEL: Command<Action> =
+    leaf("del [options] <key> [range_end]", "Removes the specified key or range of keys [key, range_end)", &kv::delete)
+        .group(KEY_VALUE)
+        .flags(&[
+            Flag::new("prefix", Kind::Bool, "delete keys with matching prefix"),
+            Flag::new("prev-kv", Kind::Bool, "return deleted key-value pairs"),
+            Flag::new(
+                "from-key",
+                Kind::Bool,
+                "delete keys that are greater than or equal to the given key using byte compare",
+            ),
+            Flag::new("range", Kind::Bool, "delete range of keys"),
+        ])
+        .lesson("PROGRAM del greeting\nPROGRAM del config/ --prefix --prev-kv");
 
-pub(super) const TXN: Command<Action> = Command {
-    long: "Txn processes all the requests in one transaction.
+pub(super) const TXN: Command<Action> =
+    leaf("txn [options]", "Txn processes all the requests in one transaction", &txn::txn)
+        .group(KEY_VALUE)
+        .long(
+            "Txn processes all the requests in one transaction.
 
 A transaction is read from standard input in three parts, each ended by an empty line: conditions, the requests if all
 of them hold, and the requests if one does not.
@@ -114,71 +106,66 @@ of them hold, and the requests if one does not.
 
 A condition compares ver (or version), c (create), m (mod), val (value) or lease of a key by =, !=, < or >.
 ",
-    group: KEY_VALUE,
-    flags: &[Flag::new("interactive", Kind::Bool, "Input transaction in interactive mode").short('i')],
-    ..Command::leaf("txn [options]", "Txn processes all the requests in one transaction", |run| Box::pin(txn::txn(run)))
-};
+        )
+        .flags(&[Flag::new("interactive", Kind::Bool, "Input transaction in interactive mode").short('i')]);
 
 pub(super) const COMPACTION: Command<Action> = Command {
     aliases: &["compact"],
-    group: KEY_VALUE,
-    flags: &[Flag::new("physical", Kind::Bool, "'true' to wait for compaction to physically remove all old revisions")],
-    lesson: "PROGRAM compaction 1234",
-    ..Command::leaf("compaction [options] <revision>", "Compacts the event history in etcd", |run| {
-        Box::pin(maintenance::compact(run))
-    })
+    ..leaf("compaction [options] <revision>", "Compacts the event history in etcd", &maintenance::compact)
+        .group(KEY_VALUE)
+        .flags(&[Flag::new(
+            "physical",
+            Kind::Bool,
+            "'true' to wait for compaction to physically remove all old revisions",
+        )])
+        .lesson("PROGRAM compaction 1234")
 };
 
-pub(super) const HISTORY: Command<Action> = Command {
-    long: "Shows each value that a key had, with its revision, since the last compaction.",
-    group: KEY_VALUE,
-    lesson: "PROGRAM history greeting\nPROGRAM history greeting -w json",
-    ..Command::leaf("history <key>", "Shows each value that a key had", |run| Box::pin(history::history(run)))
-};
+pub(super) const HISTORY: Command<Action> = leaf("history <key>", "Shows each value that a key had", &history::history)
+    .group(KEY_VALUE)
+    .long("Shows each value that a key had, with its revision, since the last compaction.")
+    .lesson("PROGRAM history greeting\nPROGRAM history greeting -w json");
 
-pub(super) const REVISION: Command<Action> = Command {
-    long: "Shows the newest revision, or that of an earlier time: nothing that was written later is in it.",
-    group: KEY_VALUE,
-    flags: &[Flag::new("at", Kind::Text, "time, such as \"10m ago\" or \"2026-12-24T10:15:00Z\"")],
-    lesson: "PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")",
-    ..Command::leaf("revision [options]", "Shows the revision of now or of a time", |run| {
-        Box::pin(revision::revision(run))
-    })
-};
+pub(super) const REVISION: Command<Action> =
+    leaf("revision [options]", "Shows the revision of now or of a time", &revision::revision)
+        .group(KEY_VALUE)
+        .long("Shows the newest revision, or that of an earlier time: nothing that was written later is in it.")
+        .flags(&[Flag::new("at", Kind::Text, "time, such as \"10m ago\" or \"2026-12-24T10:15:00Z\"")])
+        .lesson("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
-pub(super) const ROLLBACK: Command<Action> = Command {
-    long: "Gives the keys with a prefix the values that they had at an earlier revision or time, and shows what it changes.
+pub(super) const ROLLBACK: Command<Action> = leaf(
+    "rollback <prefix> --to=<revision or time>",
+    "Gives keys the values that they had earlier",
+    &rollback::rollback,
+)
+.group(KEY_VALUE)
+.long(
+    "Gives the keys with a prefix the values that they had at an earlier revision or time, and shows what it changes.
 
 Keys that did not exist then are deleted. A key that another client changes at the same time is left and named, and so
 are keys on leases. `history` shows the revisions of a key. After a compaction only a backup has older ones: --backup.
 ",
-    group: KEY_VALUE,
-    flags: &[
-        Flag::new("to", Kind::Text, "revision or time whose values are written again, such as 1234 or \"10m ago\""),
-        Flag::new("dry-run", Kind::Bool, "only show what would be written"),
-        BACKUP,
-        KEY_FILE,
-    ],
-    lesson: "PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234",
-    ..Command::leaf("rollback <prefix> --to=<revision or time>", "Gives keys the values that they had earlier", |run| {
-        Box::pin(rollback::rollback(run))
-    })
-};
+)
+.flags(&[
+    Flag::new("to", Kind::Text, "revision or time whose values are written again, such as 1234 or \"10m ago\""),
+    Flag::new("dry-run", Kind::Bool, "only show what would be written"),
+    BACKUP,
+    KEY_FILE,
+])
+.lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
 
 /// `watch`; also a line of its own interactive form.
-pub(crate) const WATCH: Command<Action> = Command {
-    group: KEY_VALUE,
-    flags: &[
-        Flag::new("interactive", Kind::Bool, "Interactive mode").short('i'),
-        Flag::new("prefix", Kind::Bool, "Watch on a prefix if prefix is set"),
-        Flag::new("rev", Kind::Int, "Revision to start watching"),
-        Flag::new("prev-kv", Kind::Bool, "get the previous key-value pair before the event happens"),
-        Flag::new("progress-notify", Kind::Bool, "get periodic watch progress notification from server"),
-    ],
-    lesson: "PROGRAM watch config/ --prefix --rev=1\nPROGRAM watch greeting -- sh -c \"echo $ETCD_WATCH_VALUE\"",
-    ..Command::leaf(
-        "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-        "Watches events stream on keys or prefixes",
-        |run| Box::pin(watch::watch(run)),
-    )
-};
+pub(crate) const WATCH: Command<Action> = leaf(
+    "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
+    "Watches events stream on keys or prefixes",
+    &watch::watch,
+)
+.group(KEY_VALUE)
+.flags(&[
+    Flag::new("interactive", Kind::Bool, "Interactive mode").short('i'),
+    Flag::new("prefix", Kind::Bool, "Watch on a prefix if prefix is set"),
+    Flag::new("rev", Kind::Int, "Revision to start watching"),
+    Flag::new("prev-kv", Kind::Bool, "get the previous key-value pair before the event happens"),
+    Flag::new("progress-notify", Kind::Bool, "get periodic watch progress notification from server"),
+])
+.lesson("PROGRAM watch config/ --prefix --rev=1\nPROGRAM watch greeting -- sh -c \"echo $ETCD_WATCH_VALUE\"");

@@ -1,6 +1,6 @@
 //! `member`.
 
-use super::{Action, CLUSTER, CONSISTENCY};
+use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{member, replace};
 use quorate_text::flags::{Flag, Kind};
@@ -9,93 +9,65 @@ const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "comma separated peer
 
 const LEARNER: Flag = Flag::new("learner", Kind::Bool, "indicates if the new member is raft learner");
 
-const MEMBER_ADD: Command<Action> = Command {
-    flags: &[PEER_URLS, LEARNER],
-    lesson: "PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --learner",
-    ..Command::leaf("add <memberName> [options]", "Adds a member into the cluster", |run| Box::pin(member::add(run)))
-};
+const MEMBER_ADD: Command<Action> = leaf("add <memberName> [options]", "Adds a member into the cluster", &member::add)
+    .flags(&[PEER_URLS, LEARNER])
+    .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --learner");
 
-const MEMBER_LIST: Command<Action> = Command {
-    long: "When --write-out is set to simple, this command prints out comma-separated member lists for \
-           each endpoint.\nThe items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is \
-           Learner.",
-    flags: &[CONSISTENCY],
-    lesson: "PROGRAM member list -w table",
-    ..Command::leaf("list", "Lists all members in the cluster", |run| Box::pin(member::list(run)))
-};
-
-const MEMBER_PROMOTE: Command<Action> = Command {
-    long: "Promotes a non-voting learner member to a voting one in the cluster.",
-    lesson: "PROGRAM member promote 8e9e05c52164694d",
-    ..Command::leaf("promote <memberID>", "Promotes a non-voting member in the cluster", |run| {
-        Box::pin(member::promote(run))
-    })
-};
-
-const MEMBER_REMOVE: Command<Action> = Command {
-    lesson: "PROGRAM member remove 8e9e05c52164694d",
-    ..Command::leaf("remove <memberID>", "Removes a member from the cluster", |run| Box::pin(member::remove(run)))
-};
-
-const MEMBER_UPDATE: Command<Action> = Command {
-    flags: &[Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the updated member.")],
-    lesson: "PROGRAM member update 8e9e05c52164694d --peer-urls=http://10.0.0.4:2380",
-    ..Command::leaf("update <memberID> [options]", "Updates a member in the cluster", |run| {
-        Box::pin(member::update(run))
-    })
-};
-
-pub(super) const MEMBER: Command<Action> = Command {
-    group: CLUSTER,
-    long: "Membership related commands",
-    ..Command::parent(
-        "member",
-        "Membership related commands. Use `etcdctl member --help` to see subcommands",
-        &[MEMBER_ADD, MEMBER_LIST, MEMBER_PROMOTE, MEMBER_REMOVE, MEMBER_UPDATE],
+const MEMBER_LIST: Command<Action> = leaf("list", "Lists all members in the cluster", &member::list)
+    .long(
+        "When --write-out is set to simple, this command prints out comma-separated member lists for each \
+         endpoint.\nThe items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.",
     )
-};
+    .flags(&[CONSISTENCY])
+    .lesson("PROGRAM member list -w table");
+
+const MEMBER_PROMOTE: Command<Action> =
+    leaf("promote <memberID>", "Promotes a non-voting member in the cluster", &member::promote)
+        .long("Promotes a non-voting learner member to a voting one in the cluster.")
+        .lesson("PROGRAM member promote 8e9e05c52164694d");
+
+const MEMBER_REMOVE: Command<Action> = leaf("remove <memberID>", "Removes a member from the cluster", &member::remove)
+    .lesson("PROGRAM member remove 8e9e05c52164694d");
+
+const MEMBER_UPDATE: Command<Action> =
+    leaf("update <memberID> [options]", "Updates a member in the cluster", &member::update)
+        .flags(&[Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the updated member.")])
+        .lesson("PROGRAM member update 8e9e05c52164694d --peer-urls=http://10.0.0.4:2380");
+
+pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related commands").group(CLUSTER).children(&[
+    MEMBER_ADD,
+    MEMBER_LIST,
+    MEMBER_PROMOTE,
+    MEMBER_REMOVE,
+    MEMBER_UPDATE,
+]);
 
 /// What `quorate ctl` has of it.
-pub(super) const OWN_MEMBER: Command<Action> = Command {
-    group: CLUSTER,
-    long: "Membership related commands",
-    ..Command::parent(
-        "member",
-        "Membership related commands. Use `etcdctl member --help` to see subcommands",
-        &[
-            Command {
-                flags: &[
-                    PEER_URLS,
-                    LEARNER,
-                    Flag::new(
-                        "auto-promote",
-                        Kind::Bool,
-                        "the new member begins as a learner, and the leader promotes it as soon as it has caught up",
-                    ),
-                ],
-                lesson: "PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote",
-                ..MEMBER_ADD
-            },
-            MEMBER_LIST,
-            MEMBER_PROMOTE,
-            MEMBER_REMOVE,
-            Command {
-                flags: &[
-                    PEER_URLS,
-                    Flag::new("resume", Kind::Bool, "go on with the learner that the same command added before"),
-                    Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up")
-                        .or("10m"),
-                ],
-                lesson: "PROGRAM member replace 8e9e05c52164694d node4 --peer-urls=http://10.0.0.4:2380",
-                long: "Adds a member as a learner. As soon as it was started and holds the data it takes the old one's vote, \
-                       in one step; an old one with the same URL is removed first. With --resume it can be repeated.",
-                ..Command::leaf(
-                    "replace <oldMemberID> <newMemberName> [options]",
-                    "Replaces a member by a new one",
-                    |run| Box::pin(replace::replace(run)),
-                )
-            },
-            MEMBER_UPDATE,
-        ],
-    )
-};
+pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
+    MEMBER_ADD
+        .flags(&[
+            PEER_URLS,
+            LEARNER,
+            Flag::new(
+                "auto-promote",
+                Kind::Bool,
+                "the new member begins as a learner, and the leader promotes it as soon as it has caught up",
+            ),
+        ])
+        .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
+    MEMBER_LIST,
+    MEMBER_PROMOTE,
+    MEMBER_REMOVE,
+    leaf("replace <oldMemberID> <newMemberName> [options]", "Replaces a member by a new one", &replace::replace)
+        .long(
+            "Adds a member as a learner. As soon as it was started and holds the data it takes the old one's vote, in \
+             one step; an old one with the same URL is removed first. With --resume it can be repeated.",
+        )
+        .flags(&[
+            PEER_URLS,
+            Flag::new("resume", Kind::Bool, "go on with the learner that the same command added before"),
+            Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up").or("10m"),
+        ])
+        .lesson("PROGRAM member replace 8e9e05c52164694d node4 --peer-urls=http://10.0.0.4:2380"),
+    MEMBER_UPDATE,
+]);
