@@ -32,18 +32,13 @@ pub(crate) enum Selection<Action: 'static> {
 }
 
 /// Why words cannot be read as a command.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Error: {message}\n{advice}\n")]
 pub(crate) struct Refusal {
     /// What is wrong.
     pub(crate) message: String,
     /// What to do about it.
     pub(crate) advice: String,
-}
-
-impl std::fmt::Display for Refusal {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Error: {}\n{}\n", self.message, self.advice)
-    }
 }
 
 /// Finds what `arguments` ask of the tool whose tree starts at `root`; `program` is what the tool is called.

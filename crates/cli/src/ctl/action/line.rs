@@ -9,24 +9,17 @@ use quorate_text::unquote_prefix;
 use quorate_text::word;
 
 /// Why a line could not be read or split.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LineFault {
     /// The input ended before a line feed.
+    #[error("EOF")]
     End,
     /// A word in double quotes has a bad escape.
+    #[error("invalid syntax")]
     Quoting,
     /// The input could not be read.
+    #[error("{0}")]
     Input(String),
-}
-
-impl std::fmt::Display for LineFault {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::End => formatter.write_str("EOF"),
-            Self::Quoting => formatter.write_str("invalid syntax"),
-            Self::Input(reason) => formatter.write_str(reason),
-        }
-    }
 }
 
 /// Reads a line and takes the blanks off both ends.

@@ -28,7 +28,8 @@ impl<Any: AsyncRead + AsyncWrite + Send + Unpin> Transport for Any {}
 pub(crate) type Stream = Box<dyn Transport>;
 
 /// Why a server could not be reached.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(crate) struct DialError(pub(crate) String);
 
 impl DialError {
@@ -37,14 +38,6 @@ impl DialError {
         self.0.ends_with("connect: connection refused")
     }
 }
-
-impl std::fmt::Display for DialError {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for DialError {}
 
 /// Connects to a target, over the proxy that the environment names.
 ///
