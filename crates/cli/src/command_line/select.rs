@@ -8,6 +8,7 @@ use super::usage;
 use quorate_text::flags::{Fault, Flag, Kind, Values};
 use quorate_text::word;
 use quorate_text::{backquote, quote};
+use strsim::levenshtein;
 
 /// How far a misspelt word may be from a command's name to be suggested, in edits.
 const SUGGESTION_DISTANCE_MAX: usize = 2;
@@ -171,7 +172,7 @@ pub(super) fn first_word(flags: &[&'static Flag], arguments: &[String]) -> Optio
 fn suggestions<Action>(parent: &Command<Action>, is_etcds: bool, word: &str) -> String {
     let word = word.to_lowercase();
     let close = |name: &str| {
-        edit_distance(&word, &name.to_lowercase()) <= SUGGESTION_DISTANCE_MAX || name.to_lowercase().starts_with(&word)
+        levenshtein(&word, &name.to_lowercase()) <= SUGGESTION_DISTANCE_MAX || name.to_lowercase().starts_with(&word)
     };
     if let Some((_, elsewhere)) =
         ELSEWHERE.iter().find(|(known, _)| !is_etcds && *known == (parent.name(), word.as_str()))
@@ -184,22 +185,6 @@ fn suggestions<Action>(parent: &Command<Action>, is_etcds: bool, word: &str) -> 
         return String::new();
     }
     names.iter().fold("\n\nDid you mean this?\n".to_owned(), |text, name| format!("{text}\t{name}\n"))
-}
-
-/// How many letters must be put in, taken out or replaced to make one word of the other.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let right: Vec<char> = right.chars().collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (above, left_letter) in left.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = above + 1;
-        for (column, right_letter) in right.iter().enumerate() {
-            let replaced = diagonal + usize::from(left_letter != *right_letter);
-            diagonal = row[column + 1];
-            row[column + 1] = replaced.min(row[column] + 1).min(diagonal + 1);
-        }
-    }
-    row[right.len()]
 }
 
 #[cfg(test)]
