@@ -8,10 +8,11 @@ use std::error::Error;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::oneshot;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
-use super::dial::{Connector, DialError};
+use super::dial::{DialError, connector};
 use super::target::{Protection, Socket, Target};
 use super::tls::Tls;
 use crate::ctl::settings::Settings;
@@ -115,7 +116,8 @@ pub(crate) async fn connect(
     pings: Option<(Duration, Duration)>,
     timeout: Duration,
 ) -> Result<Channel, DialError> {
-    let (connector, greeted) = Connector::new(target.clone(), tls.cloned());
+    let (greeting, greeted) = oneshot::channel();
+    let connector = connector(target.clone(), tls.cloned(), greeting);
     let mut endpoint = Endpoint::from(origin(target, "http"))
         .origin(origin(target, if tls.is_some() { "https" } else { "http" }))
         .tcp_nodelay(true)
@@ -154,16 +156,9 @@ fn origin(target: &Target, scheme: &'static str) -> Uri {
 
 /// What lies at the bottom of a transport's error.
 fn innermost(error: &tonic::transport::Error) -> DialError {
-    let mut deepest: &(dyn Error + 'static) = error;
-    loop {
-        if let Some(found) = deepest.downcast_ref::<DialError>() {
-            return found.clone();
-        }
-        match deepest.source() {
-            Some(source) => deepest = source,
-            None => return DialError(deepest.to_string()),
-        }
-    }
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    // A `DialError` has no cause, so it is the last one.
+    DialError(causes.last().unwrap_or(error).to_string())
 }
 
 #[cfg(test)]

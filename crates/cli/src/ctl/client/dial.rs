@@ -5,14 +5,14 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
-use tonic::codegen::{BoxFuture, Service, http::Uri};
+use tonic::codegen::http::Uri;
+use tower::{Service, service_fn};
 
 use super::target::{Socket, Target};
 use super::tls::Tls;
@@ -106,44 +106,25 @@ fn dial_text(error: &io::Error) -> String {
     }
 }
 
-/// Connects for a gRPC channel, as often as the channel needs a connection.
-#[derive(Clone)]
-pub(crate) struct Connector {
-    target: Target,
-    tls: Option<Tls>,
-    /// Taken by the first connection.
-    greeting: Arc<Mutex<Option<Greeting>>>,
-}
-
 /// Tells whether a server has said something.
 type Greeting = oneshot::Sender<Result<(), DialError>>;
 
-impl Connector {
-    /// A connector to a target, and what tells when the first connection's server has said something: only then is
-    /// there a server of the right kind, and one that has accepted this client's certificate.
-    pub(crate) fn new(target: Target, tls: Option<Tls>) -> (Self, oneshot::Receiver<Result<(), DialError>>) {
-        let (greeting, greeted) = oneshot::channel();
-        (Self { target, tls, greeting: Arc::new(Mutex::new(Some(greeting))) }, greeted)
-    }
-}
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Greeted>;
-    type Error = DialError;
-    type Future = BoxFuture<Self::Response, Self::Error>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let Self { target, tls, greeting } = self.clone();
-        Box::pin(async move {
+/// Connects for a gRPC channel, as often as the channel needs a connection. `greeting` tells when the first connection's server
+/// has said something: only then is there a server of the right kind, and one that has accepted this client's certificate.
+pub(crate) fn connector(
+    target: Target,
+    tls: Option<Tls>,
+    greeting: Greeting,
+) -> impl Service<Uri, Response = TokioIo<Greeted>, Error = DialError, Future: Send> {
+    // Taken by the first connection.
+    let mut greeting = Some(greeting);
+    service_fn(move |_: Uri| {
+        let (target, tls, greeting) = (target.clone(), tls.clone(), greeting.take());
+        async move {
             let stream = dial(&target, tls.as_ref()).await?;
-            let greeting = greeting.lock().map(|mut greeting| greeting.take()).unwrap_or_default();
             Ok(TokioIo::new(Greeted { stream, greeting, head: Vec::new() }))
-        })
-    }
+        }
+    })
 }
 
 /// Bytes of an HTTP/2 frame's head up to its kind.
