@@ -9,19 +9,8 @@ use quorate_text::flags::Hint;
 use quorate_text::quote;
 use quorate_text::word;
 
-/// A shell that a script can be written for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Shell {
-    Bash,
-    Zsh,
-    Fish,
-    /// PowerShell.
-    Posh,
-}
-
-/// The shells by the names that `completion` takes.
-const SHELLS: [(&str, Shell); 4] =
-    [("bash", Shell::Bash), ("zsh", Shell::Zsh), ("fish", Shell::Fish), ("powershell", Shell::Posh)];
+/// The scripts, by the names of shells that `completion` takes.
+const SCRIPTS: [(&str, &str); 4] = [("bash", BASH), ("zsh", ZSH), ("fish", FISH), ("powershell", POWER_SHELL)];
 
 /// The command `completion` of a tool, but for its place among the others.
 pub(crate) const fn completion<Action: Copy>(action: Action) -> Command<Action> {
@@ -56,23 +45,17 @@ For every session, put it where the shell looks for such scripts:
 /// What is wrong with the words.
 pub(crate) fn write(words: &[String], program: &str) -> Result<String, String> {
     let [name] = words else { return Err(format!("accepts 1 arg(s), received {}", words.len())) };
-    match SHELLS.iter().find(|(shell, _)| shell == name) {
-        Some((_, shell)) => Ok(script(*shell, program)),
+    match SCRIPTS.iter().find(|(shell, _)| shell == name) {
+        Some((_, template)) => Ok(script(template, program)),
         None => Err(format!("invalid argument {} for \"{program} completion\"", quote(&word::bytes(name)))),
     }
 }
 
 /// The script for a shell. `program` is the command path of a tool, such as `quorate ctl`: the script is for its first
 /// word, with all the tools behind it.
-fn script(shell: Shell, program: &str) -> String {
-    let script = match shell {
-        Shell::Bash => BASH,
-        Shell::Zsh => ZSH,
-        Shell::Fish => FISH,
-        Shell::Posh => POWER_SHELL,
-    };
+fn script(template: &str, program: &str) -> String {
     let command = program.split(' ').next().unwrap_or_default();
-    script.replace("BRIEF_QUESTION", BRIEF_QUESTION).replace("QUESTION", QUESTION).replace("TOOL", command)
+    template.replace("BRIEF_QUESTION", BRIEF_QUESTION).replace("QUESTION", QUESTION).replace("TOOL", command)
 }
 
 const BASH: &str = r#"# bash completion for TOOL
