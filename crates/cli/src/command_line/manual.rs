@@ -4,6 +4,7 @@
 //! `man` reads.
 
 use super::tree::Command;
+use super::usage::{shown_from_above, words};
 use quorate_text::flags::{Flag, Kind};
 use quorate_text::io_text;
 use std::io;
@@ -76,11 +77,6 @@ fn add_pages<Action>(pages: &mut Vec<Page>, path: &[&'static Command<Action>], p
     }
 }
 
-/// The words of a command, such as `quorate ctl lease grant`.
-fn words<Action>(path: &[&'static Command<Action>], program: &str) -> String {
-    std::iter::once(program).chain(path[1..].iter().map(|command| command.name())).collect::<Vec<_>>().join(" ")
-}
-
 fn page<Action>(path: &[&'static Command<Action>], program: &str) -> Page {
     let command = path.last().expect("a path is never empty");
     let words_text = words(path, program);
@@ -101,9 +97,7 @@ fn page<Action>(path: &[&'static Command<Action>], program: &str) -> Page {
             text.push_str(&format!(".TP\n.B {}\n{}\n", escape(child.name()), escape(child.short)));
         }
     }
-    let above = path[..path.len() - 1].iter().filter(|command| command.shows_inherited);
-    let flags: Vec<&Flag> =
-        command.flags.iter().chain(above.flat_map(|command| command.inherited)).chain(command.inherited).collect();
+    let flags: Vec<&Flag> = command.flags.iter().chain(shown_from_above(path)).chain(command.inherited).collect();
     if !flags.is_empty() {
         text.push_str(".SH OPTIONS\n");
         flags.iter().for_each(|flag| text.push_str(&option(flag)));

@@ -119,8 +119,7 @@ pub(super) fn find<Action>(
             }
             // Below its root, etcd's tool answers with the help and success, which hides the mistake from a script.
             None if path.len() == 1 || command.action.is_none() && program != root.name() => {
-                let names = path[1..].iter().map(|command| command.name());
-                let called = std::iter::once(program).chain(names).collect::<Vec<_>>().join(" ");
+                let called = usage::words(&path, program);
                 let suggestions = suggestions(command, program == root.name(), word);
                 let unknown = quote(&word::bytes(word));
                 return Err(Refusal {

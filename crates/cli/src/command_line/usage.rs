@@ -44,12 +44,10 @@ fn lesson<Action>(path: &[&'static Command<Action>], program: &str) -> String {
 /// What is printed behind an error in the flags of the last command of the path.
 pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
-    let names = path[1..].iter().map(|command| command.name());
-    let full_name = std::iter::once(program).chain(names.clone()).collect::<Vec<_>>().join(" ");
-    let parents = std::iter::once(program).chain(names.take(path.len().saturating_sub(2)));
+    let full_name = words(path, program);
     let mut text = String::from("Usage:\n");
     if command.action.is_some() {
-        let line = parents.chain([command.usage]).collect::<Vec<_>>().join(" ");
+        let line = format!("{} {}", words(&path[..path.len() - 1], program), command.usage);
         let flags = if command.usage_names_all { "" } else { " [flags]" };
         text.push_str(&format!("  {line}{flags}\n"));
     } else {
@@ -68,8 +66,7 @@ pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) ->
             flags_help(&own, Some(command.name()).filter(|_| path.len() > 1).unwrap_or(program))
         ));
     }
-    let above = path[..path.len() - 1].iter().filter(|command| command.shows_inherited);
-    let above: Vec<&Flag> = above.flat_map(|command| command.inherited).collect();
+    let above = shown_from_above(path);
     if !above.is_empty() {
         text.push_str(&format!("\nGlobal Flags:\n{}", flags_help(&above, "")));
     }
@@ -78,6 +75,17 @@ pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) ->
     }
     // Where the summaries name the tool, it is by etcd's name.
     text.replace(&format!("`{} ", path[0].name()), &format!("`{program} "))
+}
+
+/// The words of a command, such as `quorate ctl lease grant`.
+pub(super) fn words<Action>(path: &[&'static Command<Action>], program: &str) -> String {
+    std::iter::once(program).chain(path.iter().skip(1).map(|command| command.name())).collect::<Vec<_>>().join(" ")
+}
+
+/// The flags that the last command of the path inherits, as far as help shows them.
+pub(super) fn shown_from_above<Action>(path: &[&'static Command<Action>]) -> Vec<&'static Flag> {
+    let above = path[..path.len() - 1].iter().filter(|command| command.shows_inherited);
+    above.flat_map(|command| command.inherited).collect()
 }
 
 /// The list of a command's children, under their groups' headings.
