@@ -145,7 +145,7 @@ impl Printer {
             Format::Simple => Some(simple::render(reply, self.hex, self.values_only)),
             Format::Json => Some(json::render(reply, self.hex).into_bytes()),
             Format::Fields => fields::render(reply, self.hex).map(String::into_bytes),
-            Format::Table => table::render(reply).map(String::into_bytes),
+            Format::Table => table::cells(reply).map(|(heading, rows)| table::draw(&heading, &rows).into_bytes()),
             Format::Protobuf => message(reply).map(|(_, bytes)| bytes),
         };
         rendered.ok_or_else(|| {

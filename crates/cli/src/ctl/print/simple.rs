@@ -41,17 +41,14 @@ pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> 
         Reply::MemberAdd { name, reply } => output.member_add(name, reply),
         Reply::Done(_, line) => output.line(line),
         Reply::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
-        Reply::MemberList(reply) => reply.members.iter().for_each(|each| output.cells(&table::member_row(each))),
+        Reply::MemberList(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => {
+            let (_, rows) = table::cells(reply).unwrap_or_default();
+            rows.iter().for_each(|row| output.line(&row.join(", ")));
+        }
         Reply::MoveLeader { leader, target, .. } => {
             output.line(&format!("Leadership transferred from {leader:x} to {target:x}"));
         }
         Reply::EndpointHealth(endpoints) => endpoints.iter().for_each(|each| output.line(&health(each))),
-        Reply::EndpointStatus(endpoints) => {
-            endpoints.iter().for_each(|(endpoint, reply)| output.cells(&table::status_row(endpoint, reply)));
-        }
-        Reply::EndpointHashKv(endpoints) => {
-            endpoints.iter().for_each(|(endpoint, reply)| output.cells(&table::hash_row(endpoint, reply)));
-        }
         Reply::Downgrade { action, reply } => {
             output.line(&format!("Downgrade {action} success, cluster version {}", reply.version));
         }
@@ -107,10 +104,6 @@ impl Output {
         } else {
             self.raw_line(bytes);
         }
-    }
-
-    fn cells(&mut self, cells: &[String]) {
-        self.line(&cells.join(", "));
     }
 
     fn key_value(&mut self, kv: &KeyValue) {

@@ -7,96 +7,70 @@ use quorate_proto::etcdserverpb as pb;
 use super::{EndpointHealth, Reply};
 use quorate_text::{duration_text, size_text};
 
-/// Draws a reply; None where etcdctl has no table of it.
-pub(super) fn render(reply: Reply<'_>) -> Option<String> {
-    let (heading, rows): (&[&str], Vec<Vec<String>>) = match reply {
-        Reply::MemberList(reply) => (
-            &["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"],
-            reply.members.iter().map(member_row).collect(),
-        ),
-        Reply::EndpointHealth(endpoints) => {
-            (&["ENDPOINT", "HEALTH", "TOOK", "ERROR"], endpoints.iter().map(health_row).collect())
-        }
-        Reply::EndpointStatus(endpoints) => (
-            &[
-                "ENDPOINT",
-                "ID",
-                "VERSION",
-                "STORAGE VERSION",
-                "DB SIZE",
-                "IN USE",
-                "PERCENTAGE NOT IN USE",
-                "QUOTA",
-                "IS LEADER",
-                "IS LEARNER",
-                "RAFT TERM",
-                "RAFT INDEX",
-                "RAFT APPLIED INDEX",
-                "ERRORS",
-                "DOWNGRADE TARGET VERSION",
-                "DOWNGRADE ENABLED",
-            ],
-            endpoints.iter().map(|(endpoint, reply)| status_row(endpoint, reply)).collect(),
-        ),
-        Reply::EndpointHashKv(endpoints) => (
-            &["ENDPOINT", "HASH", "HASH REVISION"],
-            endpoints.iter().map(|(endpoint, reply)| hash_row(endpoint, reply)).collect(),
-        ),
-        _ => return None,
-    };
-    Some(draw(heading, &rows))
+/// A column: its title, and how its cell is made of an item.
+type Column<Item> = (&'static str, fn(&Item) -> String);
+
+const MEMBER: &[Column<pb::Member>] = &[
+    ("ID", |member| format!("{:x}", member.id)),
+    ("STATUS", |member| if member.name.is_empty() { "unstarted" } else { "started" }.to_owned()),
+    ("NAME", |member| member.name.clone()),
+    ("PEER ADDRS", |member| member.peer_ur_ls.join(",")),
+    ("CLIENT ADDRS", |member| member.client_ur_ls.join(",")),
+    ("IS LEARNER", |member| member.is_learner.to_string()),
+];
+
+const HEALTH: &[Column<EndpointHealth>] = &[
+    ("ENDPOINT", |health| health.endpoint.clone()),
+    ("HEALTH", |health| health.error.is_none().to_string()),
+    ("TOOK", |health| duration_text(health.took)),
+    ("ERROR", |health| health.error.clone().unwrap_or_default()),
+];
+
+const STATUS: &[Column<(String, pb::StatusResponse)>] = &[
+    ("ENDPOINT", |(endpoint, _)| endpoint.clone()),
+    ("ID", |(_, status)| format!("{:x}", status.header.unwrap_or_default().member_id)),
+    ("VERSION", |(_, status)| status.version.clone()),
+    ("STORAGE VERSION", |(_, status)| status.storage_version.clone()),
+    ("DB SIZE", |(_, status)| size(status.db_size)),
+    ("IN USE", |(_, status)| size(status.db_size_in_use)),
+    ("PERCENTAGE NOT IN USE", |(_, status)| {
+        let used_percent = if status.db_size > 0 { status.db_size_in_use * 100 / status.db_size } else { 100 };
+        format!("{}%", 100 - used_percent)
+    }),
+    ("QUOTA", |(_, status)| size(status.db_size_quota)),
+    ("IS LEADER", |(_, status)| (status.leader == status.header.unwrap_or_default().member_id).to_string()),
+    ("IS LEARNER", |(_, status)| status.is_learner.to_string()),
+    ("RAFT TERM", |(_, status)| status.raft_term.to_string()),
+    ("RAFT INDEX", |(_, status)| status.raft_index.to_string()),
+    ("RAFT APPLIED INDEX", |(_, status)| status.raft_applied_index.to_string()),
+    ("ERRORS", |(_, status)| status.errors.join(", ")),
+    ("DOWNGRADE TARGET VERSION", |(_, status)| status.downgrade_info.clone().unwrap_or_default().target_version),
+    ("DOWNGRADE ENABLED", |(_, status)| status.downgrade_info.clone().unwrap_or_default().enabled.to_string()),
+];
+
+const HASH: &[Column<(String, pb::HashKvResponse)>] = &[
+    ("ENDPOINT", |(endpoint, _)| endpoint.clone()),
+    ("HASH", |(_, reply)| reply.hash.to_string()),
+    ("HASH REVISION", |(_, reply)| reply.hash_revision.to_string()),
+];
+
+fn size(bytes: i64) -> String {
+    size_text(u64::try_from(bytes).unwrap_or(0))
 }
 
-/// The cells of a member; the simple form joins them by commas.
-pub(super) fn member_row(member: &pb::Member) -> Vec<String> {
-    vec![
-        format!("{:x}", member.id),
-        if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
-        member.name.clone(),
-        member.peer_ur_ls.join(","),
-        member.client_ur_ls.join(","),
-        member.is_learner.to_string(),
-    ]
-}
-
-fn health_row(health: &EndpointHealth) -> Vec<String> {
-    vec![
-        health.endpoint.clone(),
-        health.error.is_none().to_string(),
-        duration_text(health.took),
-        health.error.clone().unwrap_or_default(),
-    ]
-}
-
-/// The cells of an endpoint's status; the simple form joins them by commas.
-pub(super) fn status_row(endpoint: &str, reply: &pb::StatusResponse) -> Vec<String> {
-    let size = |bytes: i64| size_text(u64::try_from(bytes).unwrap_or(0));
-    let member_id = reply.header.unwrap_or_default().member_id;
-    let used_percent = if reply.db_size > 0 { reply.db_size_in_use * 100 / reply.db_size } else { 100 };
-    let downgrade = reply.downgrade_info.clone().unwrap_or_default();
-    vec![
-        endpoint.to_owned(),
-        format!("{member_id:x}"),
-        reply.version.clone(),
-        reply.storage_version.clone(),
-        size(reply.db_size),
-        size(reply.db_size_in_use),
-        format!("{}%", 100 - used_percent),
-        size(reply.db_size_quota),
-        (reply.leader == member_id).to_string(),
-        reply.is_learner.to_string(),
-        reply.raft_term.to_string(),
-        reply.raft_index.to_string(),
-        reply.raft_applied_index.to_string(),
-        reply.errors.join(", "),
-        downgrade.target_version,
-        downgrade.enabled.to_string(),
-    ]
-}
-
-/// The cells of an endpoint's hash; the simple form joins them by commas.
-pub(super) fn hash_row(endpoint: &str, reply: &pb::HashKvResponse) -> Vec<String> {
-    vec![endpoint.to_owned(), reply.hash.to_string(), reply.hash_revision.to_string()]
+/// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by commas.
+pub(super) fn cells(reply: Reply<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
+    fn fill<Item>(columns: &[Column<Item>], items: &[Item]) -> (Vec<&'static str>, Vec<Vec<String>>) {
+        let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
+        (columns.iter().map(|(title, _)| *title).collect(), items.iter().map(row).collect())
+    }
+    match reply {
+        Reply::MemberList(reply) => Some(fill(MEMBER, &reply.members)),
+        Reply::EndpointHealth(endpoints) => Some(fill(HEALTH, endpoints)),
+        Reply::EndpointStatus(endpoints) => Some(fill(STATUS, endpoints)),
+        Reply::EndpointHashKv(endpoints) => Some(fill(HASH, endpoints)),
+        _ => None,
+    }
 }
 
 /// Draws a table whose cells stand at the right.
