@@ -8,7 +8,6 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::ctl::client::check_names;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
-use crate::ctl::print::Reply;
 
 /// `downgrade validate`
 pub(crate) async fn validate(run: Invocation) -> Result<(), Failure> {
@@ -40,5 +39,5 @@ async fn ask(mut run: Invocation, action: DowngradeAction, name: &str, version: 
     let (mut client, printer) = run.client().await?;
     check_names(&[&version])?;
     let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
-    printer.print(Reply::Downgrade { action: name, reply: &reply })
+    printer.tell(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))
 }

@@ -267,7 +267,7 @@ pub(crate) async fn move_leader(mut run: Invocation) -> Result<(), Failure> {
             continue;
         }
         let reply = client.call(pb::MoveLeaderRequest { target_id: target }, deadline).await?;
-        return printer(&settings).print(Reply::MoveLeader { leader, target, reply: &reply });
+        return printer(&settings).tell(&reply, &format!("Leadership transferred from {leader:x} to {target:x}"));
     }
     let message = format!("no leader endpoint given at [{}]", settings.endpoints.join(" "));
     Err(Failure::arguments(message))

@@ -57,7 +57,8 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
     check_names(&[&user])?;
     let reply = client.call_patiently(pb::AuthUserGetRequest { name: user.clone() }).await?;
     if !with_detail {
-        return printer.print(Reply::UserGet { user: &user, reply: &reply });
+        let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
+        return printer.tell(&reply, &format!("User: {user}\nRoles:{roles}"));
     }
     write_out(format!("User: {user}\n").as_bytes())?;
     for role in &reply.roles {

@@ -19,15 +19,11 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
         Reply::Delete(reply) => lines.delete(reply),
         Reply::Txn(reply) => lines.txn(reply),
         Reply::Watch(reply) => lines.watch(reply),
-        Reply::LeaseGrant(reply) => {
-            lines.header(&reply.header);
-            lines.lease("ID", reply.id);
-            lines.line("TTL", reply.ttl);
-        }
-        Reply::LeaseKeepAlive(reply) => {
-            lines.header(&reply.header);
-            lines.lease("ID", reply.id);
-            lines.line("TTL", reply.ttl);
+        Reply::LeaseGrant(pb::LeaseGrantResponse { header, id, ttl, .. })
+        | Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { header, id, ttl }) => {
+            lines.header(header);
+            lines.lease("ID", *id);
+            lines.line("TTL", ttl);
         }
         Reply::LeaseTimeToLive { reply, .. } => {
             lines.header(&reply.header);

@@ -32,29 +32,26 @@ pub(crate) enum Format {
 }
 
 impl Format {
+    /// Each form by its name in the flag.
+    const NAMES: [(&str, Self); 5] = [
+        ("simple", Self::Simple),
+        ("json", Self::Json),
+        ("fields", Self::Fields),
+        ("table", Self::Table),
+        ("protobuf", Self::Protobuf),
+    ];
+
     /// Reads the flag's value.
     ///
     /// # Errors
     /// A form that does not exist.
     pub(crate) fn read(text: &str) -> Result<Self, Failure> {
-        match text {
-            "simple" => Ok(Self::Simple),
-            "json" => Ok(Self::Json),
-            "fields" => Ok(Self::Fields),
-            "table" => Ok(Self::Table),
-            "protobuf" => Ok(Self::Protobuf),
-            _ => Err(Failure::new(failure::FEATURE, "unsupported output format")),
-        }
+        let known = Self::NAMES.iter().find(|(name, _)| *name == text);
+        known.map(|(_, format)| *format).ok_or_else(|| Failure::new(failure::FEATURE, "unsupported output format"))
     }
 
     fn name(self) -> &'static str {
-        match self {
-            Self::Simple => "simple",
-            Self::Json => "json",
-            Self::Fields => "fields",
-            Self::Table => "table",
-            Self::Protobuf => "protobuf",
-        }
+        Self::NAMES.iter().find(|(_, format)| *format == self).map_or("", |(name, _)| name)
     }
 }
 
@@ -89,26 +86,15 @@ pub(crate) enum Reply<'reply> {
     },
     /// A reply with nothing but its header, and the line that the simple form shows for it.
     Done(Option<pb::ResponseHeader>, &'reply str),
+    /// A reply that has neither fields nor a table: its type, its bytes, and the text that the simple form shows for it.
+    Told(&'static MessageDescriptor, &'reply [u8], &'reply str),
     /// A member that was "removed from", "updated in" or "promoted in" the cluster. The three replies have the fields of a list.
     MemberChanged(u64, &'reply str, &'reply pb::MemberListResponse),
     MemberList(&'reply pb::MemberListResponse),
-    MoveLeader {
-        leader: u64,
-        target: u64,
-        reply: &'reply pb::MoveLeaderResponse,
-    },
     EndpointHealth(&'reply [EndpointHealth]),
     EndpointStatus(&'reply [(String, pb::StatusResponse)]),
     EndpointHashKv(&'reply [(String, pb::HashKvResponse)]),
-    Downgrade {
-        action: &'reply str,
-        reply: &'reply pb::DowngradeResponse,
-    },
     AuthStatus(&'reply pb::AuthStatusResponse),
-    UserGet {
-        user: &'reply str,
-        reply: &'reply pb::AuthUserGetResponse,
-    },
     UserList(&'reply pb::AuthUserListResponse),
     RoleGet {
         role: &'reply str,
@@ -134,6 +120,11 @@ impl Printer {
     /// The reply has no such form, or the output is closed.
     pub(crate) fn print(&self, reply: Reply<'_>) -> Result<(), Failure> {
         write_out(&self.render(reply)?)
+    }
+
+    /// [`Printer::print`] for a reply whose simple form is `text`.
+    pub(crate) fn tell<M: Described>(&self, reply: &M, text: &str) -> Result<(), Failure> {
+        self.print(Reply::Told(M::DESCRIPTOR, &reply.encode_to_vec(), text))
     }
 
     /// The bytes that [`Printer::print`] writes.
@@ -190,11 +181,9 @@ fn message(reply: Reply<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
         Reply::AlarmList(reply) => of(reply),
         Reply::MemberAdd { reply, .. } => of(reply),
         Reply::MemberChanged(.., reply) | Reply::MemberList(reply) => of(reply),
-        Reply::MoveLeader { reply, .. } => of(reply),
+        Reply::Told(kind, bytes, _) => (kind, bytes.to_vec()),
         Reply::EndpointHealth(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => return None,
-        Reply::Downgrade { reply, .. } => of(reply),
         Reply::AuthStatus(reply) => of(reply),
-        Reply::UserGet { reply, .. } => of(reply),
         Reply::UserList(reply) => of(reply),
         Reply::RoleGet { reply, .. } => of(reply),
         Reply::RoleList(reply) => of(reply),

@@ -39,27 +39,16 @@ pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> 
             }
         }
         Reply::MemberAdd { name, reply } => output.member_add(name, reply),
-        Reply::Done(_, line) => output.line(line),
+        Reply::Done(_, text) | Reply::Told(.., text) => output.line(text),
         Reply::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
         Reply::MemberList(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => {
             let (_, rows) = table::cells(reply).unwrap_or_default();
             rows.iter().for_each(|row| output.line(&row.join(", ")));
         }
-        Reply::MoveLeader { leader, target, .. } => {
-            output.line(&format!("Leadership transferred from {leader:x} to {target:x}"));
-        }
         Reply::EndpointHealth(endpoints) => endpoints.iter().for_each(|each| output.line(&health(each))),
-        Reply::Downgrade { action, reply } => {
-            output.line(&format!("Downgrade {action} success, cluster version {}", reply.version));
-        }
         Reply::AuthStatus(reply) => {
             output.line(&format!("Authentication Status: {}", reply.enabled));
             output.line(&format!("AuthRevision: {}", reply.auth_revision));
-        }
-        Reply::UserGet { user, reply } => {
-            output.line(&format!("User: {user}"));
-            let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
-            output.line(&format!("Roles:{roles}"));
         }
         Reply::UserList(reply) => reply.users.iter().for_each(|user| output.line(user)),
         Reply::RoleGet { role, reply } => output.role(role, reply),
