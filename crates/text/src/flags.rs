@@ -94,6 +94,9 @@ impl Flag {
     }
 }
 
+/// Every command takes this flag.
+const HELP: &Flag = &Flag::new("help", Kind::Bool, "").short('h');
+
 /// Why words could not be read as flags.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -126,6 +129,7 @@ impl Values {
     pub fn read(flags: &[&'static Flag], arguments: &[String]) -> Result<Self, Fault> {
         let mut values =
             Self { defaults: flags.iter().map(|flag| (flag.name, flag.default)).collect(), ..Self::default() };
+        let flags = &[flags, &[HELP]].concat();
         let mut rest = arguments.iter();
         let mut help = false;
         while let Some(argument) = rest.next() {
@@ -134,12 +138,13 @@ impl Values {
                 values.words.extend(rest.cloned());
                 break;
             } else if let Some(long) = argument.strip_prefix("--") {
-                help |= values.read_long(flags, argument, long, &mut rest)?;
+                values.read_long(flags, argument, long, &mut rest)?;
             } else if argument.len() > 1 && argument.starts_with('-') {
-                help |= values.read_short(flags, argument, &mut rest)?;
+                values.read_short(flags, argument, &mut rest)?;
             } else {
                 values.words.push(argument.clone());
             }
+            help |= values.given.remove(HELP.name).is_some_and(|value| parse_bool(&value) == Ok(true));
         }
         if help { Err(Fault::Help) } else { Ok(values) }
     }
@@ -150,7 +155,7 @@ impl Values {
         argument: &str,
         long: &str,
         rest: &mut impl Iterator<Item = &'words String>,
-    ) -> Result<bool, Fault> {
+    ) -> Result<(), Fault> {
         let (name, value) = match long.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (long, None),
@@ -159,10 +164,7 @@ impl Values {
             return Err(Fault::Message(format!("bad flag syntax: {argument}")));
         }
         let Some(flag) = flags.iter().find(|flag| flag.name == name) else {
-            return match name {
-                "help" => help_value(value.as_deref()),
-                _ => Err(Fault::Message(format!("unknown flag: --{name}"))),
-            };
+            return Err(Fault::Message(format!("unknown flag: --{name}")));
         };
         let value = match (value, flag.kind) {
             (Some(value), _) => value,
@@ -172,8 +174,7 @@ impl Values {
                 None => return Err(Fault::Message(format!("flag needs an argument: --{name}"))),
             },
         };
-        self.set(flag, value)?;
-        Ok(false)
+        self.set(flag, value)
     }
 
     fn read_short<'words>(
@@ -181,24 +182,15 @@ impl Values {
         flags: &[&'static Flag],
         argument: &str,
         rest: &mut impl Iterator<Item = &'words String>,
-    ) -> Result<bool, Fault> {
+    ) -> Result<(), Fault> {
         let mut letters = &argument[1..];
-        let mut help = false;
         while let Some(letter) = letters.chars().next() {
             let after = &letters[letter.len_utf8()..];
             let Some(flag) = flags.iter().find(|flag| flag.shorthand == Some(letter)) else {
-                if letter == 'h' {
-                    if let Some(value) = after.strip_prefix('=').filter(|value| !value.is_empty()) {
-                        return help_value(Some(value));
-                    }
-                    help = true;
-                    letters = after;
-                    continue;
-                }
                 return Err(Fault::Message(format!("unknown shorthand flag: '{letter}' in -{letters}")));
             };
             if let Some(value) = after.strip_prefix('=').filter(|value| !value.is_empty()) {
-                return self.set(flag, value.to_owned()).map(|()| help);
+                return self.set(flag, value.to_owned());
             }
             if flag.kind != Kind::Bool {
                 let value = if !after.is_empty() {
@@ -208,12 +200,12 @@ impl Values {
                 } else {
                     return Err(Fault::Message(format!("flag needs an argument: '{letter}' in -{letters}")));
                 };
-                return self.set(flag, value).map(|()| help);
+                return self.set(flag, value);
             }
             self.set(flag, "true".to_owned())?;
             letters = after;
         }
-        Ok(help)
+        Ok(())
     }
 
     fn set(&mut self, flag: &'static Flag, value: String) -> Result<(), Fault> {
@@ -321,15 +313,6 @@ pub fn go_flag(word: &str) -> Result<Option<(&str, Option<&str>)>, String> {
 pub fn go_fault(reason: &str) -> &'static str {
     const OUT_OF_RANGE: &str = "value out of range";
     if reason.ends_with(OUT_OF_RANGE) { OUT_OF_RANGE } else { "parse error" }
-}
-
-/// Whether a value given to the help flag asks for help.
-fn help_value(value: Option<&str>) -> Result<bool, Fault> {
-    let value = value.unwrap_or("true");
-    parse_bool(value).map_err(|reason| {
-        let value = quote(&word::bytes(value));
-        Fault::Message(format!("invalid argument {value} for \"-h, --help\" flag: {reason}"))
-    })
 }
 
 #[cfg(test)]
