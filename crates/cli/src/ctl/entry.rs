@@ -134,7 +134,7 @@ fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
         .worker_threads(1)
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(failure::SERVER, format!("cannot start: {error}")))?;
+        .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     let result = runtime.block_on(action.start(invocation));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();

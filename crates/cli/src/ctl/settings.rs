@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::client::{Discovery, Tls, TlsFiles, Verification};
-use super::failure::{self, Failure};
+use super::failure::Failure;
 use super::print::Format;
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 use quorate_text::{duration_text, parse_duration, quote};
@@ -185,7 +185,7 @@ fn add_environment(values: &mut Values, environment: &dyn Fn(&str) -> Option<Str
                 "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                  environment variable or disable flag)): {variable}"
             );
-            return Err(Failure::new(failure::SERVER, message));
+            return Err(Failure::failed(message));
         }
         if !value.is_empty() {
             values.set_from_environment(flag, &value);
@@ -227,8 +227,7 @@ fn endpoints(
         return Ok(typed());
     }
     let service_name = values.text("discovery-srv-name").to_owned();
-    let mut found = discover(&Discovery { domain: domain.to_owned(), service_name })
-        .map_err(|message| Failure::new(failure::SERVER, message))?;
+    let mut found = discover(&Discovery { domain: domain.to_owned(), service_name }).map_err(Failure::failed)?;
     if !values.is_set("insecure-discovery") {
         found.retain(|endpoint| {
             let is_plain = endpoint.starts_with("http://");

@@ -8,7 +8,7 @@ use quorate_text::{Moment, duration_text};
 use std::time::Duration;
 
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 
 /// `backup start`
@@ -48,7 +48,7 @@ async fn ask(mut run: Invocation, request: BackupRequest) -> Result<(), Failure>
     match reply.state.and_then(|state| state.mark) {
         Some(mark) if !mark.problem.is_empty() => {
             let message = format!("cannot upload: {}; the members keep the log and try again", mark.problem);
-            Err(Failure::new(failure::SERVER, message))
+            Err(Failure::failed(message))
         }
         _ => Ok(()),
     }

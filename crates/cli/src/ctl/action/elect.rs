@@ -11,7 +11,7 @@ use super::lock::{SESSION_TTL_SECONDS, canceled, hold};
 use super::queue::await_turn;
 use crate::ctl::client::{Client, Session};
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::{Printer, Reply};
 
 /// `elect`
@@ -61,7 +61,7 @@ async fn campaign(mut client: Client, printer: Printer, name: &str, proposal: &s
 }
 
 fn expired() -> Failure {
-    Failure::new(failure::SERVER, "elect: session expired")
+    Failure::failed("elect: session expired")
 }
 
 /// Prints every leader, and every change of what a leader proclaims.

@@ -33,10 +33,10 @@ async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<Str
         return Ok(settings.endpoints.clone());
     }
     let client = Client::new(settings).await;
-    let mut client = client.map_err(|failure| Failure::new(failure::SERVER, failure.message))?;
+    let mut client = client.map_err(|failure| Failure::failed(failure.message))?;
     let members = client.ask(pb::MemberListRequest { linearizable: true }).await.map_err(|error| {
         let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
-        Failure::new(failure::SERVER, message)
+        Failure::failed(message)
     })?;
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
@@ -44,7 +44,7 @@ async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<Str
 /// The global flags of a command that takes `--cluster`: with it, what is wrong with them has the code of a refusal.
 fn settings(run: &mut Invocation) -> Result<Arc<Settings>, Failure> {
     run.settings().map_err(|failure| match failure.code {
-        failure::ARGUMENTS if run.values.is_set("cluster") => Failure::new(failure::SERVER, failure.message),
+        failure::ARGUMENTS if run.values.is_set("cluster") => Failure::failed(failure.message),
         _ => failure,
     })
 }
@@ -79,7 +79,7 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
         printer.print(Reply::EndpointHealth(&healths))?;
     }
     if healths.iter().any(|health| health.error.is_some()) {
-        return Err(Failure::new(failure::SERVER, "unhealthy cluster"));
+        return Err(Failure::failed("unhealthy cluster"));
     }
     Ok(())
 }
@@ -119,7 +119,7 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             shown = Some(news);
         }
         if !run.values.is_set("watch") {
-            let failure = Failure::new(failure::SERVER, format!("the cluster is {word}"));
+            let failure = Failure::failed(format!("the cluster is {word}"));
             return if word == "healthy" { Ok(()) } else { Err(failure) };
         }
         tokio::select! {
@@ -197,7 +197,7 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
         }
     }
     printer(&settings).print(Reply::EndpointStatus(&replies))?;
-    if failed { Err(Failure::new(failure::SERVER, "")) } else { Ok(()) }
+    if failed { Err(Failure::failed("")) } else { Ok(()) }
 }
 
 /// What follows etcd's version where people read it: the release, if the server is ours.
@@ -247,7 +247,7 @@ pub(crate) async fn defragment(mut run: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    if failed { Err(Failure::new(failure::SERVER, "")) } else { Ok(()) }
+    if failed { Err(Failure::failed("")) } else { Ok(()) }
 }
 
 /// `move-leader`

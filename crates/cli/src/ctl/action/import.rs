@@ -24,7 +24,7 @@ use super::line::read_line;
 use super::snapshot;
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use crate::new_member::{cluster, folders, next_step};
 use quorate_text::counted;
@@ -51,9 +51,9 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
             "import takes no arguments: --endpoints names the etcd, --data-dir the new folder",
         ));
     }
-    let cluster = cluster(&run.values).map_err(failed)?;
+    let cluster = cluster(&run.values).map_err(Failure::failed)?;
     let folders = folders(&run.values, &format!("{}.quorate", run.values.text("name")));
-    ensure_vacant(&folders).map_err(|error| failed(error.to_string()))?;
+    ensure_vacant(&folders).map_err(|error| Failure::failed(error.to_string()))?;
     let (mut client, _) = run.client().await?;
     let users = user_revision(&mut client).await?;
     let copy = Copy::take(&mut client, folders.data.with_extension("snapshot")).await?;
@@ -84,10 +84,10 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     };
     if user_revision(&mut import.client).await? != users {
         let message = "users or roles were changed meanwhile, and their passwords cannot be followed: begin again";
-        return Err(failed(message.to_owned()));
+        return Err(Failure::failed(message));
     }
     if import.changes.send(end).await.is_err() || !matches!(done.await, Ok(Ok(_))) {
-        return Err(failed("the folder could not be finished".to_owned()));
+        return Err(Failure::failed("the folder could not be finished"));
     }
     let next = next_step(&run.values, &folders);
     let ready = format!("Cut over at revision {revision}: {} is ready.\n{next}\n", folders.data.display());
@@ -96,7 +96,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     match import.newest().await {
         Ok(newest) if newest > revision => {
             let late = counted(u64::try_from(newest - revision).unwrap_or(0), "revision");
-            Err(failed(format!(
+            Err(Failure::failed(format!(
                 "somebody still wrote to the old cluster: {late} came too late and are not in the folder"
             )))
         }
@@ -104,15 +104,11 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-fn failed(message: String) -> Failure {
-    Failure::new(failure::SERVER, message)
-}
-
 /// Why the folder could not be made.
 async fn ended(done: oneshot::Receiver<anyhow::Result<Built>>) -> Failure {
     match done.await {
-        Ok(Err(error)) => failed(format!("{error:#}")),
-        _ => failed("the folder was not finished".to_owned()),
+        Ok(Err(error)) => Failure::failed(format!("{error:#}")),
+        _ => Failure::failed("the folder was not finished"),
     }
 }
 
@@ -130,7 +126,7 @@ impl Copy {
     async fn take(client: &mut Client, path: PathBuf) -> Result<Self, Failure> {
         let name = path.display().to_string();
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        let mut file: File = file.map_err(|error| failed(format!("cannot write {name}: {error}")))?;
+        let mut file: File = file.map_err(|error| Failure::failed(format!("cannot write {name}: {error}")))?;
         let copy = Self { path };
         snapshot::receive(client, &mut file, &name, None).await?;
         Ok(copy)
@@ -173,7 +169,7 @@ impl Import {
             tokio::select! {
                 reply = watch.next() => {
                     if let Some(reason) = reply.ended {
-                        return Err(failed(format!("cannot follow any more: {reason}; begin again")));
+                        return Err(Failure::failed(format!("cannot follow any more: {reason}; begin again")));
                     }
                     self.pass_on(reply.events).await?;
                 }
@@ -216,7 +212,7 @@ impl Import {
             }
             let key_value = kv.encode_to_vec().into();
             let change = Next::Change { revision: Revision { main, sub: self.sub }, deletion, key_value };
-            self.changes.send(change).await.map_err(|_| failed("the folder cannot be written".to_owned()))?;
+            self.changes.send(change).await.map_err(|_| Failure::failed("the folder cannot be written"))?;
         }
         Ok(())
     }
@@ -263,7 +259,7 @@ impl Import {
         let create = pb::WatchCreateRequest { key: ALL.into(), start_revision: 1, ..Default::default() };
         let mut watch = Watch::new(self.client.clone(), create);
         let reply = tokio::time::timeout(ANSWER_TIMEOUT, watch.next()).await;
-        let reply = reply.map_err(|_| failed("the server does not say how far its history is compacted".to_owned()))?;
+        let reply = reply.map_err(|_| Failure::failed("the server does not say how far its history is compacted"))?;
         Ok(reply.compact_revision)
     }
 }

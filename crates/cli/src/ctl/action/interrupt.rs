@@ -5,7 +5,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 
 /// Listens for the signals that ask a process to end.
 pub(crate) struct Interrupt {
@@ -19,7 +19,7 @@ impl Interrupt {
     /// # Errors
     /// The system does not let this process listen.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::new(failure::SERVER, error.to_string()));
+        let listen = |kind| signal(kind).map_err(|error| Failure::failed(error.to_string()));
         Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
     }
 

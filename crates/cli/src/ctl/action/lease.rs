@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::ctl::client::{Client, KeepAlive};
+use crate::ctl::client::{Client, KeepAlive, NO_LEASE};
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::print::{Format, Reply, write_out};
@@ -25,7 +25,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     let ttl = parse_int(ttl, 10).map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::LeaseGrantRequest { ttl, id: 0 }).await;
-    let reply = reply.map_err(|error| Failure::new(failure::SERVER, format!("failed to grant lease ({error})")))?;
+    let reply = reply.map_err(|error| Failure::failed(format!("failed to grant lease ({error})")))?;
     printer.print(Reply::LeaseGrant(&reply))
 }
 
@@ -34,7 +34,7 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let lease = lease_word(&run, "lease revoke command needs 1 argument")?;
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::LeaseRevokeRequest { id: lease }).await;
-    let reply = reply.map_err(|error| Failure::new(failure::SERVER, format!("failed to revoke lease ({error})")))?;
+    let reply = reply.map_err(|error| Failure::failed(format!("failed to revoke lease ({error})")))?;
     printer.print(Reply::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }
 
@@ -47,16 +47,15 @@ pub(crate) async fn time_to_live(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     let lease = lease_word(&run, needs)?;
     let with_keys = run.values.is_set("keys");
-    let reply = client.call(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys }, None).await;
-    let reply = reply.map_err(|error| Failure::new(failure::CONNECTION, error.to_string()))?;
+    let reply =
+        client.call(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys }, None).await.map_err(unanswered)?;
     printer.print(Reply::LeaseTimeToLive { with_keys, reply: &reply })
 }
 
 /// `lease list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
-    let reply = client.call(pb::LeaseLeasesRequest {}, None).await;
-    let reply = reply.map_err(|error| Failure::new(failure::CONNECTION, error.to_string()))?;
+    let reply = client.call(pb::LeaseLeasesRequest {}, None).await.map_err(unanswered)?;
     printer.print(Reply::LeaseList(&reply))
 }
 
@@ -66,11 +65,11 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
     let (client, printer) = run.client().await?;
     if run.values.is_set("once") {
         let mut renewals = KeepAlive::new(client, lease);
-        let reply = renewals.renew(None).await.map_err(renewal_failed)?;
+        let reply = renewals.renew(None).await.map_err(unanswered)?;
         if reply.ttl > 0 {
             return printer.print(Reply::LeaseKeepAlive(&reply));
         }
-        return Err(Failure::new(failure::CONNECTION, "etcdserver: requested lease not found"));
+        return Err(Failure::new(failure::CONNECTION, NO_LEASE));
     }
     let (renewed, mut replies) = mpsc::channel(REPLIES_MAX);
     // Apart from what prints: it would wait for a reader that stands still, and the lease would end.
@@ -98,7 +97,7 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
                 tokio::time::sleep(FAILED_PAUSE).await;
                 continue;
             }
-            Err(error) => return Err(renewal_failed(error)),
+            Err(error) => return Err(unanswered(error)),
         };
         if reply.ttl <= 0 {
             return Ok(());
@@ -111,7 +110,8 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
     }
 }
 
-fn renewal_failed(error: CallError) -> Failure {
+/// etcdctl ends with the code for no connection when a question about leases or a renewal fails.
+fn unanswered(error: CallError) -> Failure {
     Failure::new(failure::CONNECTION, error.to_string())
 }
 

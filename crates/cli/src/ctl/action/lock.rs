@@ -9,7 +9,7 @@ use super::queue::{await_turn, leave};
 use crate::child;
 use crate::ctl::client::{Client, Session};
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::Reply;
 use crate::ctl::tree::OWN_PROGRAM;
 use quorate_store::queue::Place;
@@ -40,7 +40,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
             unread => unread,
         },
         Ok(Some((place, _))) => run_command(&mut client, &mut session, &place, &command, stops_command).await,
-        Ok(None) => Err(Failure::new(failure::SERVER, "mutex: session is expired")),
+        Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),
     };
     // The lease ends by itself if this fails.
@@ -50,7 +50,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
 
 /// The process was asked to end while it waited.
 pub(crate) fn canceled() -> Failure {
-    Failure::new(failure::SERVER, "context canceled")
+    Failure::failed("context canceled")
 }
 
 /// Keeps the lock until interrupted.
@@ -93,5 +93,5 @@ async fn run_command(
 }
 
 fn expired() -> Failure {
-    Failure::new(failure::SERVER, "session expired")
+    Failure::failed("session expired")
 }

@@ -5,14 +5,14 @@
 use quorate_proto::etcdserverpb as pb;
 
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use quorate_text::parse_int;
 
 /// `compaction`
 pub(crate) async fn compact(mut run: Invocation) -> Result<(), Failure> {
     let [revision] = run.words() else { return Err(Failure::arguments("compaction command needs 1 argument")) };
-    let revision = parse_int(revision, 10).map_err(|reason| Failure::new(failure::SERVER, reason))?;
+    let revision = parse_int(revision, 10).map_err(Failure::failed)?;
     let physical = run.values.is_set("physical");
     let (mut client, _) = run.client().await?;
     // Waiting for the data to be gone takes as long as it takes, unless a time was set.

@@ -128,7 +128,7 @@ impl Mirror<'_> {
         loop {
             let reply = watch.next().await;
             if let Some(reason) = reply.ended {
-                return Err(Failure::new(failure::SERVER, reason));
+                return Err(Failure::failed(reason));
             }
             for batch in batches(&reply.events, self.operations_max) {
                 self.apply(batch).await?;

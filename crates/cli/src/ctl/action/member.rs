@@ -94,6 +94,6 @@ fn member_word(run: &Invocation) -> Result<u64, Failure> {
 
 /// Refuses URLs on which no member can listen.
 pub(super) fn check_urls(urls: &[String]) -> Result<(), Failure> {
-    urls.iter().try_for_each(|url| parse(url.trim()).map(drop)).map_err(|text| Failure::new(failure::SERVER, text))?;
+    urls.iter().try_for_each(|url| parse(url.trim()).map(drop)).map_err(Failure::failed)?;
     Ok(check_names(urls)?)
 }

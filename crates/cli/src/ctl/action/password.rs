@@ -5,7 +5,7 @@
 use std::io::{BufRead, IsTerminal, Read};
 use std::process::{Child, Command, Stdio};
 
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use quorate_text::word;
 
@@ -34,7 +34,7 @@ pub(crate) fn read() -> Result<String, Failure> {
 fn read_line() -> Result<Vec<u8>, Failure> {
     let mut line = Vec::new();
     let reading = std::io::stdin().lock().read_until(b'\n', &mut line);
-    reading.map_err(|error| Failure::new(failure::INPUT, error.to_string()))?;
+    reading.map_err(|error| Failure::input(error.to_string()))?;
     Ok(line)
 }
 

@@ -8,7 +8,7 @@ use quorate_proto::mvccpb::Event;
 use quorate_store::queue::{Access, Changes, Place, Queue};
 
 use crate::ctl::client::{Client, Session, Watch};
-use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::failure::{CallError, Failure};
 use quorate_text::word;
 
 impl Access for Client {
@@ -31,7 +31,7 @@ impl Changes for Watch {
         let reply = Self::next(self).await;
         match reply.ended {
             _ if reply.compact_revision > 0 => Ok(None),
-            Some(reason) => Err(Failure::new(failure::SERVER, reason)),
+            Some(reason) => Err(Failure::failed(reason)),
             None => Ok(Some((reply.header.unwrap_or_default(), reply.events))),
         }
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::member::{NO_PEER_URLS, check_urls};
 use crate::ctl::client::{Call, Client};
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::print::{Printer, Reply};
 use quorate_text::parse_uint;
 
@@ -65,7 +65,7 @@ impl Replacement {
         let old = list.members.iter().find(|member| member.id == self.id);
         let holder = list.members.iter().find(|member| member.id != self.id && self.has_its_urls(member));
         if let Some(refusal) = holder.and_then(|holder| self.refusal(holder, old.is_some())) {
-            return Err(Failure::new(failure::SERVER, format!("{refusal}. Nothing was changed")));
+            return Err(Failure::failed(format!("{refusal}. Nothing was changed")));
         }
         if let Some(new) = holder.filter(|new| new.name.is_empty()) {
             // It has yet to be started, and what it must be started with may be lost with the earlier run.
@@ -82,7 +82,7 @@ impl Replacement {
                     self.name,
                     self.peer_urls.join(",")
                 );
-                Err(Failure::new(failure::SERVER, message))
+                Err(Failure::failed(message))
             }
             // An earlier run removed it, or the leader did.
             (None, Some(new)) => self.wait_for_vote(new.id).await,
@@ -171,7 +171,7 @@ impl Replacement {
                      with the --endpoints of another member, and repeat this command there with --resume if {:x} is still on it",
                     self.id
                 );
-                return Err(Failure::new(failure::SERVER, message));
+                return Err(Failure::failed(message));
             }
             self.client.leave_endpoint();
             sleep(LOOK_INTERVAL).await;
@@ -215,7 +215,7 @@ impl Replacement {
                 "{name} has its vote, but not that of {id:x}, which is still a member: it was added for something else. See \
                  `member list`; if there is one voter too many now, take {id:x} out with `member remove {id:x}`"
             );
-            return Err(Failure::new(failure::SERVER, message));
+            return Err(Failure::failed(message));
         }
     }
 
@@ -238,7 +238,7 @@ impl Replacement {
         loop {
             let list = self.look_patiently().await?;
             match list.members.iter().find(|member| member.id == new) {
-                None => return Err(Failure::new(failure::SERVER, format!("member {new:x} was removed meanwhile"))),
+                None => return Err(Failure::failed(format!("member {new:x} was removed meanwhile"))),
                 Some(member) if !member.is_learner && !member.name.is_empty() => return Ok(()),
                 Some(_) if Instant::now() >= deadline => {
                     let message = format!(
@@ -247,7 +247,7 @@ impl Replacement {
                          {new:x}`",
                         self.peer_urls.join(",")
                     );
-                    return Err(Failure::new(failure::SERVER, message));
+                    return Err(Failure::failed(message));
                 }
                 Some(_) => sleep(LOOK_INTERVAL).await,
             }

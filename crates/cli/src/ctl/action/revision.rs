@@ -7,7 +7,7 @@ use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
 
 use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use crate::point::{Point, unix_s};
 use quorate_text::Moment;
@@ -59,5 +59,5 @@ async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
         }
         _ => "the server does not know when its revisions were written".to_owned(),
     };
-    Err(Failure::new(failure::SERVER, message))
+    Err(Failure::failed(message))
 }

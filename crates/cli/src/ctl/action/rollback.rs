@@ -17,7 +17,7 @@ use super::pages::Pages;
 use super::revision::{point, revision_of};
 use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
-use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::print::write_out;
 use crate::restored::Restored;
 use quorate_text::{counted, quote, word};
@@ -68,14 +68,14 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
     )?;
     if let Err(error) = written.1 {
         let message = format!("{error}; the rest was not written: look at it with --dry-run, and try again");
-        return Err(Failure::new(failure::SERVER, message));
+        return Err(Failure::failed(message));
     }
     if overtaken.is_empty() {
         return Ok(());
     }
     let names: Vec<String> = overtaken.iter().map(|key| quote(key)).collect();
     let message = format!("another client changed in the meantime, so not written: {}", names.join(", "));
-    Err(Failure::new(failure::SERVER, message))
+    Err(Failure::failed(message))
 }
 
 /// One key that is not what it was.
@@ -156,7 +156,7 @@ impl Former {
         next.map_err(|error| match error.is_of_compaction() {
             true => {
                 let message = format!("{error}: only a backup still has these keys (--backup=URL)");
-                Failure::new(failure::SERVER, message)
+                Failure::failed(message)
             }
             false => error.into(),
         })

@@ -144,7 +144,7 @@ async fn run_for_event(
     child::run(command, &variables).await.map_err(|fault| {
         let words: Vec<String> = command.iter().map(|each| quote(&word::bytes(each))).collect();
         eprintln!("command [{}] error ({})", words.join(" "), fault.message);
-        Failure::new(failure::SERVER, "")
+        Failure::failed("")
     })
 }
 

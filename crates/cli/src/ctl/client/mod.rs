@@ -90,7 +90,7 @@ impl Client {
             return Err(Failure::new(failure::CONNECTION, "etcdclient: no available endpoints"));
         }
         let route = Route::read(&endpoints, settings.tls.as_ref());
-        let route = route.map_err(|message| Failure::new(failure::SERVER, message))?;
+        let route = route.map_err(Failure::failed)?;
         let mut client = Self {
             settings: Arc::clone(settings),
             route: Arc::new(route),

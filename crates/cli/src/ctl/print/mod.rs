@@ -152,7 +152,7 @@ impl Printer {
 pub(crate) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     output::write(bytes).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::new(output::READER_GONE, ""),
-        _ => Failure::new(failure::SERVER, output::fault(&error)),
+        _ => Failure::failed(output::fault(&error)),
     })
 }
 
