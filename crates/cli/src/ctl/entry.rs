@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::action::password;
 use super::advice::advice;
-use super::client::{Client, look_up};
+use super::client::{Call, Client, check_names, look_up};
 use super::failure::{self, Failure};
 use super::print::{Printer, write_out};
 use super::settings::{self, Settings, World};
@@ -58,6 +58,17 @@ impl Invocation {
         let settings = self.settings()?;
         let client = Client::new(&settings).await?;
         Ok((client, printer(&settings)))
+    }
+
+    /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer for it.
+    pub(crate) async fn ask_about<R: Call>(
+        &mut self,
+        names: &[&str],
+        request: R,
+    ) -> Result<(R::Reply, Printer), Failure> {
+        let (mut client, printer) = self.client().await?;
+        check_names(names)?;
+        Ok((client.call_patiently(request).await?, printer))
     }
 }
 

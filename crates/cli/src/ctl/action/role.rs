@@ -6,7 +6,6 @@
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::ctl::client::check_names;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::{Reply, simple};
@@ -17,35 +16,28 @@ use quorate_text::word;
 /// `role add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role add command requires role name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&role])?;
-    let reply = client.call_patiently(pb::AuthRoleAddRequest { name: role.clone() }).await?;
+    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleAddRequest { name: role.clone() }).await?;
     printer.print(Reply::Done(reply.header, &format!("Role {role} created")))
 }
 
 /// `role delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role delete command requires role name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&role])?;
-    let reply = client.call_patiently(pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
+    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
     printer.print(Reply::Done(reply.header, &format!("Role {role} deleted")))
 }
 
 /// `role get`
 pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role get command requires role name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&role])?;
-    let reply = client.call_patiently(pb::AuthRoleGetRequest { role: role.clone() }).await?;
+    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleGetRequest { role: role.clone() }).await?;
     printer.print(Reply::RoleGet { role: &role, reply: &reply })
 }
 
 /// `role list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("role list command requires no arguments")?;
-    let (mut client, printer) = run.client().await?;
-    let reply = client.call_patiently(pb::AuthRoleListRequest {}).await?;
+    let (reply, printer) = run.ask_about(&[], pb::AuthRoleListRequest {}).await?;
     printer.print(Reply::RoleList(&reply))
 }
 
@@ -64,10 +56,8 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     let (key, range_end) = range(&run.values, key, range_end.first())?;
     let permission = Permission { perm_type: allowed.into(), key: key.into(), range_end: range_end.into() };
     let role = role.clone();
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&role])?;
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let reply = client.call_patiently(request).await?;
+    let (reply, printer) = run.ask_about(&[&role], request).await?;
     printer.print(Reply::Done(reply.header, &format!("Role {role} updated")))
 }
 
@@ -83,11 +73,9 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
         end => format!("range {}", word::from_bytes(&simple::range(&word::bytes(key), end))),
     };
     let role = role.clone();
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&role])?;
     let request =
         pb::AuthRoleRevokePermissionRequest { role: role.clone(), key: first.into(), range_end: range_end.into() };
-    let reply = client.call_patiently(request).await?;
+    let (reply, printer) = run.ask_about(&[&role], request).await?;
     printer.print(Reply::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
 }
 

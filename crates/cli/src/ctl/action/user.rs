@@ -32,20 +32,17 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
         None if run.values.is_set("interactive") => password::ask_new(&user)?,
         None => password::read()?,
     };
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&user, &password])?;
     let options = Some(UserAddOptions { no_password });
-    let request = pb::AuthUserAddRequest { name: user.clone(), password, options, ..Default::default() };
-    let reply = client.call_patiently(request).await?;
+    let request =
+        pb::AuthUserAddRequest { name: user.clone(), password: password.clone(), options, ..Default::default() };
+    let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
     printer.print(Reply::Done(reply.header, &format!("User {user} created")))
 }
 
 /// `user delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let [user] = run.exactly("user delete command requires user name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&user])?;
-    let reply = client.call_patiently(pb::AuthUserDeleteRequest { name: user.clone() }).await?;
+    let (reply, printer) = run.ask_about(&[&user], pb::AuthUserDeleteRequest { name: user.clone() }).await?;
     printer.print(Reply::Done(reply.header, &format!("User {user} deleted")))
 }
 
@@ -72,8 +69,7 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
 /// `user list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("user list command requires no arguments")?;
-    let (mut client, printer) = run.client().await?;
-    let reply = client.call_patiently(pb::AuthUserListRequest {}).await?;
+    let (reply, printer) = run.ask_about(&[], pb::AuthUserListRequest {}).await?;
     printer.print(Reply::UserList(&reply))
 }
 
@@ -81,29 +77,24 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> {
     let [user] = run.exactly("user passwd command requires user name as its argument")?;
     let password = if run.values.is_set("interactive") { password::ask_new(&user)? } else { password::read()? };
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&user, &password])?;
-    let request = pb::AuthUserChangePasswordRequest { name: user, password, ..Default::default() };
-    let reply = client.call_patiently(request).await?;
+    let request =
+        pb::AuthUserChangePasswordRequest { name: user.clone(), password: password.clone(), ..Default::default() };
+    let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
     printer.print(Reply::Done(reply.header, "Password updated"))
 }
 
 /// `user grant-role`
 pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
     let [user, role] = run.exactly("user grant command requires user name and role name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&user, &role])?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-    let reply = client.call_patiently(request).await?;
+    let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
     printer.print(Reply::Done(reply.header, &format!("Role {role} is granted to user {user}")))
 }
 
 /// `user revoke-role`
 pub(crate) async fn revoke_role(mut run: Invocation) -> Result<(), Failure> {
     let [user, role] = run.exactly("user revoke-role requires user name and role name as its argument")?;
-    let (mut client, printer) = run.client().await?;
-    check_names(&[&user, &role])?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-    let reply = client.call_patiently(request).await?;
+    let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
     printer.print(Reply::Done(reply.header, &format!("Role {role} is revoked from user {user}")))
 }
