@@ -12,8 +12,6 @@ use crate::ctl::failure::{self, Failure};
 use crate::ctl::print::Reply;
 use quorate_text::parse_uint;
 
-pub(super) const NO_PEER_URLS: &str = "member peer urls not provided";
-
 /// `member add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let name = match run.words() {
@@ -21,10 +19,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
         [name] => name.clone(),
         words => return Err(Failure::arguments(too_many(words))),
     };
-    let peer_urls = run.values.texts("peer-urls");
-    if peer_urls.is_empty() {
-        return Err(Failure::arguments(NO_PEER_URLS));
-    }
+    let peer_urls = peer_urls(&run)?;
     // Only `quorate ctl` knows the flag.
     let auto_promote = run.values.is_given("auto-promote") && run.values.is_set("auto-promote");
     let is_learner = run.values.is_set("learner") || auto_promote;
@@ -75,10 +70,7 @@ pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
 /// `member update`
 pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
-    let peer_ur_ls = run.values.texts("peer-urls");
-    if peer_ur_ls.is_empty() {
-        return Err(Failure::arguments(NO_PEER_URLS));
-    }
+    let peer_ur_ls = peer_urls(&run)?;
     let (mut client, printer) = run.client().await?;
     check_urls(&peer_ur_ls)?;
     let pb::MemberUpdateResponse { header, members } =
@@ -88,8 +80,19 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
 
 fn member_word(run: &Invocation) -> Result<u64, Failure> {
     let [member] = run.words() else { return Err(Failure::arguments("member ID is not provided")) };
-    parse_uint(member, 16)
+    member_id(member)
+}
+
+/// Reads a member's ID, which is typed in hexadecimal.
+pub(super) fn member_id(word: &str) -> Result<u64, Failure> {
+    parse_uint(word, 16)
         .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+}
+
+/// The value of `--peer-urls`, which must be given.
+pub(super) fn peer_urls(run: &Invocation) -> Result<Vec<String>, Failure> {
+    let urls = run.values.texts("peer-urls");
+    if urls.is_empty() { Err(Failure::arguments("member peer urls not provided")) } else { Ok(urls) }
 }
 
 /// Refuses URLs on which no member can listen.

@@ -10,12 +10,11 @@ use std::time::Duration;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
-use super::member::{NO_PEER_URLS, check_urls};
+use super::member::{check_urls, member_id, peer_urls};
 use crate::ctl::client::{Call, Client};
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::print::{Printer, Reply};
-use quorate_text::parse_uint;
 
 /// How long the old member may stay on the list once the new one has its vote.
 const SECOND_HALF_PATIENCE: Duration = Duration::from_secs(2);
@@ -32,13 +31,9 @@ pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
     let [id, name] = run.words() else {
         return Err(Failure::arguments("the ID of the old member and the name of the new one are needed"));
     };
-    let id = parse_uint(id, 16)
-        .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))?;
+    let id = member_id(id)?;
     let name = name.clone();
-    let peer_urls = run.values.texts("peer-urls");
-    if peer_urls.is_empty() {
-        return Err(Failure::arguments(NO_PEER_URLS));
-    }
+    let peer_urls = peer_urls(&run)?;
     let (resumes, patience) = (run.values.is_set("resume"), run.values.duration("wait"));
     let (client, printer) = run.client().await?;
     check_urls(&peer_urls)?;
