@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::line::read_line;
-use super::snapshot;
+use super::{revision, snapshot};
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
@@ -93,7 +93,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     let ready = format!("Cut over at revision {revision}: {} is ready.\n{next}\n", folders.data.display());
     write_out(ready.as_bytes())?;
     // Whoever still wrote must hear of it, but etcd may be stopped by now.
-    match import.newest().await {
+    match revision::newest(&mut import.client).await {
         Ok(newest) if newest > revision => {
             let late = counted(u64::try_from(newest - revision).unwrap_or(0), "revision");
             Err(Failure::failed(format!(
@@ -175,11 +175,11 @@ impl Import {
                 }
                 _ = &mut order, if !is_ending => {
                     is_ending = true;
-                    newest = self.newest().await?;
+                    newest = revision::newest(&mut self.client).await?;
                 }
                 _ = looks.tick() => {
                     self.refresh_leases().await?;
-                    newest = self.newest().await?;
+                    newest = revision::newest(&mut self.client).await?;
                     if reported.elapsed() >= REPORT_INTERVAL || (is_ending && self.revision < newest) {
                         reported = Instant::now();
                         let behind = counted(u64::try_from(newest - self.revision).unwrap_or(0), "revision");
@@ -189,7 +189,7 @@ impl Import {
             }
             if is_ending && self.revision >= newest {
                 self.refresh_leases().await?;
-                newest = self.newest().await?;
+                newest = revision::newest(&mut self.client).await?;
                 if self.revision == newest {
                     let compact_revision = self.compacted().await?;
                     let leases = self.leases.iter().map(|(&id, &ttl_s)| (id, ttl_s)).collect();
@@ -215,12 +215,6 @@ impl Import {
             self.changes.send(change).await.map_err(|_| Failure::failed("the folder cannot be written"))?;
         }
         Ok(())
-    }
-
-    /// The newest revision, asked of a quorum.
-    async fn newest(&mut self) -> Result<i64, Failure> {
-        let any = pb::RangeRequest { key: ALL.into(), count_only: true, ..Default::default() };
-        Ok(self.client.ask(any).await?.header.unwrap_or_default().revision)
     }
 
     /// Learns the times of new leases, so that few are left to be asked about at the end.

@@ -6,10 +6,12 @@
 use std::io::Read;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{self as pb};
 
+use super::pages::range_of;
 use super::revision::{point, revision_of};
 use crate::ctl::client::{Client, Deadline};
 use crate::ctl::entry::{Invocation, printer};
@@ -18,7 +20,6 @@ use crate::ctl::print::{Format, Printer, Reply};
 use crate::point::Point;
 use crate::restored::Restored;
 use quorate_backup::catalog::Target;
-use quorate_store::range::prefix_end;
 use quorate_text::flags::Values;
 use quorate_text::word;
 use quorate_text::{parse_int, quote};
@@ -146,8 +147,8 @@ pub(crate) fn range_request(values: &Values) -> Result<pb::RangeRequest, Failure
     let (min_create_revision, max_create_revision) = revisions(values, ("min-create-rev", "max-create-rev"), "Create")?;
     let (min_mod_revision, max_mod_revision) = revisions(values, ("min-mod-rev", "max-mod-rev"), "Mod")?;
     Ok(pb::RangeRequest {
-        key: key.into(),
-        range_end: range_end.into(),
+        key,
+        range_end,
         limit: values.int("limit"),
         revision: values.int("rev"),
         sort_order: order.into(),
@@ -182,23 +183,19 @@ fn check_range_flags(values: &Values) -> Result<(), Failure> {
 }
 
 /// Reads a key, a range end, and the flags that stand for a range end.
-fn range(values: &Values, key: &str, range_end: Option<&String>) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+fn range(values: &Values, key: &str, range_end: Option<&String>) -> Result<(Bytes, Bytes), Failure> {
     check_range_flags(values)?;
     let (prefix, from_key) = (values.is_set("prefix"), values.is_set("from-key"));
     if range_end.is_some() && (prefix || from_key) {
         let message = "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
         return Err(Failure::arguments(message));
     }
-    let bytes = word::bytes(key);
+    let key = word::bytes(key);
     Ok(match range_end {
-        Some(range_end) => (bytes, word::bytes(range_end)),
-        None if key.is_empty() && (prefix || from_key) => (ZERO.to_vec(), ZERO.to_vec()),
-        None if prefix => {
-            let range_end = prefix_end(&bytes);
-            (bytes, range_end)
-        }
-        None if from_key => (bytes, ZERO.to_vec()),
-        None => (bytes, Vec::new()),
+        Some(range_end) => (key.into(), word::bytes(range_end).into()),
+        None if prefix || (from_key && key.is_empty()) => range_of(&key),
+        None if from_key => (key.into(), ZERO.into()),
+        None => (key.into(), Bytes::new()),
     })
 }
 
@@ -295,7 +292,7 @@ pub(crate) fn delete_request(values: &Values) -> Result<pb::DeleteRangeRequest, 
         }
     };
     let (key, range_end) = range(values, key, range_end)?;
-    Ok(pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: values.is_set("prev-kv") })
+    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: values.is_set("prev-kv") })
 }
 
 #[cfg(test)]

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
+use super::pages::range_of;
 use crate::ctl::client::{Client, Watch, WatchReply};
 use crate::ctl::failure::{self, Failure};
-use quorate_store::range::prefix_end;
 use quorate_text::word;
 
 /// The keys with a prefix.
@@ -28,9 +28,8 @@ impl Live {
     /// # Errors
     /// What the server said.
     pub(crate) async fn start(mut client: Client, prefix: &str) -> Result<(Self, pb::RangeResponse), Failure> {
-        let prefix = word::bytes(prefix);
-        let range =
-            pb::RangeRequest { range_end: prefix_end(&prefix).into(), key: prefix.into(), ..Default::default() };
+        let (key, range_end) = range_of(&word::bytes(prefix));
+        let range = pb::RangeRequest { key, range_end, ..Default::default() };
         let read = client.ask(range.clone()).await?;
         let watch = watch_after(&client, &range, &read);
         Ok((Self { client, range, known: by_key(&read), watch }, read))

@@ -199,12 +199,17 @@ impl Mirror<'_> {
         let kv = event.kv.clone().unwrap_or_default();
         let key = self.renaming.rename(&kv.key);
         self.ensure_outside(&key)?;
-        let request = match event.r#type() {
-            EventType::Put => Request::RequestPut(pb::PutRequest { key, value: kv.value, ..Default::default() }),
-            EventType::Delete => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
-        };
-        Ok(pb::RequestOp { request: Some(request) })
+        Ok(put_or_delete(key, (event.r#type() == EventType::Put).then_some(kv.value)))
     }
+}
+
+/// The operation that gives a key a value, or deletes it for `None`.
+pub(super) fn put_or_delete(key: Bytes, value: Option<Bytes>) -> pb::RequestOp {
+    let request = match value {
+        Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
+        None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
+    };
+    pb::RequestOp { request: Some(request) }
 }
 
 /// Cuts events into those that go into one transaction: of one revision, and at most `operations_max` (0: any number).

@@ -22,10 +22,7 @@ pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, _) = run.client().await?;
     let revision = match wanted {
         Some(unix_s) => at(&mut client, unix_s).await?,
-        None => {
-            let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
-            client.ask(any).await?.header.unwrap_or_default().revision
-        }
+        None => newest(&mut client).await?,
     };
     write_out(format!("{revision}\n").as_bytes())
 }
@@ -47,6 +44,12 @@ pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64
         Point::Revision(revision) => Ok(revision),
         Point::Time { unix_s } => at(client, unix_s).await,
     }
+}
+
+/// The newest revision, asked of a quorum.
+pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
+    let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
+    Ok(client.ask(any).await?.header.unwrap_or_default().revision)
 }
 
 async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::make_mirror::is_too_much;
+use super::make_mirror::{is_too_much, put_or_delete};
 use super::pages::Pages;
 use super::revision::{point, revision_of};
 use crate::ctl::client::Client;
@@ -120,15 +120,6 @@ impl Change {
             ..Default::default()
         }
     }
-
-    fn operation(&self) -> pb::RequestOp {
-        let key = self.key.clone();
-        let request = match self.former.clone() {
-            Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
-            None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
-        };
-        pb::RequestOp { request: Some(request) }
-    }
 }
 
 /// A value on one line, cut when it is long.
@@ -233,7 +224,7 @@ impl Writing {
         while let Some(batch) = waiting.pop() {
             let request = pb::TxnRequest {
                 compare: batch.iter().map(Change::condition).collect(),
-                success: batch.iter().map(Change::operation).collect(),
+                success: batch.iter().map(|change| put_or_delete(change.key.clone(), change.former.clone())).collect(),
                 ..Default::default()
             };
             match commit(request).await {

@@ -5,17 +5,17 @@
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::Event;
 use tokio::sync::{broadcast, mpsc};
 
 use super::line;
+use super::pages::range_of;
 use crate::child;
 use crate::ctl::client::{Client, Watch, WatchReply};
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::print::{Printer, Reply, write_out};
 use crate::ctl::tree;
-use quorate_store::range::prefix_end;
 use quorate_text::flags::{Fault, Flag, Values};
 use quorate_text::quote;
 use quorate_text::word;
@@ -87,13 +87,12 @@ impl Wish {
         };
         let (key, range_end) = match (values.is_set("prefix"), range_end) {
             (true, Some(_)) => return Err(Failure::arguments(PREFIX_AND_RANGE_END)),
-            (true, None) if key.is_empty() => (b"\0".to_vec(), b"\0".to_vec()),
-            (true, None) => (word::bytes(&key), prefix_end(&word::bytes(&key))),
-            (false, range_end) => (word::bytes(&key), word::bytes(&range_end.unwrap_or_default())),
+            (true, None) => range_of(&word::bytes(&key)),
+            (false, range_end) => (word::bytes(&key).into(), word::bytes(&range_end.unwrap_or_default()).into()),
         };
         let create = pb::WatchCreateRequest {
-            key: key.into(),
-            range_end: range_end.into(),
+            key,
+            range_end,
             start_revision: values.int("rev"),
             prev_kv: values.is_set("prev-kv"),
             progress_notify: values.is_set("progress-notify"),
@@ -128,16 +127,11 @@ fn show(reply: &WatchReply, printer: Printer) -> Result<(), Failure> {
     printer.print(Reply::Watch(reply))
 }
 
-async fn run_for_event(
-    command: &[String],
-    reply: &WatchReply,
-    event: &quorate_proto::mvccpb::Event,
-) -> Result<(), Failure> {
-    let kind = if event.r#type() == EventType::Put { "PUT" } else { "DELETE" };
+async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) -> Result<(), Failure> {
     let kv = event.kv.clone().unwrap_or_default();
     let variables = [
         ("ETCD_WATCH_REVISION", reply.header.unwrap_or_default().revision.to_string()),
-        ("ETCD_WATCH_EVENT_TYPE", quote(kind.as_bytes())),
+        ("ETCD_WATCH_EVENT_TYPE", quote(event.r#type().as_str_name().as_bytes())),
         ("ETCD_WATCH_KEY", quote(&kv.key)),
         ("ETCD_WATCH_VALUE", quote(&kv.value)),
     ];

@@ -5,7 +5,7 @@
 
 use quorate_proto::authpb::permission;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::{KeyValue, event::EventType};
+use quorate_proto::mvccpb::KeyValue;
 
 use super::Reply;
 use quorate_text::{duration_text, lease_text, quote};
@@ -155,7 +155,7 @@ impl Lines {
     fn watch(&mut self, reply: &super::WatchReply) {
         self.header(&reply.header);
         for event in &reply.events {
-            self.line("Type", if event.r#type() == EventType::Put { "PUT" } else { "DELETE" });
+            self.line("Type", event.r#type().as_str_name());
             event.prev_kv.iter().for_each(|kv| self.key_value("Prev", kv));
             event.kv.iter().for_each(|kv| self.key_value("", kv));
         }

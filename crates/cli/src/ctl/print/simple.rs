@@ -5,7 +5,7 @@
 
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::{KeyValue, event::EventType};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_store::range::prefix_end;
 
 use super::{EndpointHealth, Reply, table};
@@ -127,7 +127,7 @@ impl Output {
 
     fn watch(&mut self, reply: &super::WatchReply) {
         for event in &reply.events {
-            self.line(if event.r#type() == EventType::Put { "PUT" } else { "DELETE" });
+            self.line(event.r#type().as_str_name());
             event.prev_kv.iter().chain(&event.kv).for_each(|kv| self.key_value(kv));
         }
     }
