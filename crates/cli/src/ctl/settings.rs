@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use super::client::{Discovery, Tls, TlsFiles, Verification};
+use super::client::{Discovery, Tls, TlsFiles, Verification, ignore_plain};
 use super::failure::Failure;
 use super::print::Format;
 use quorate_text::flags::{Flag, Hint, Kind, Values};
-use quorate_text::{duration_text, parse_duration, quote};
+use quorate_text::{duration_text, parse_duration};
 
 /// The variables' prefix.
 const VARIABLE_PREFIX: &str = "ETCDCTL_";
@@ -229,13 +229,7 @@ fn endpoints(
     let service_name = values.text("discovery-srv-name").to_owned();
     let mut found = discover(&Discovery { domain: domain.to_owned(), service_name }).map_err(Failure::failed)?;
     if !values.is_set("insecure-discovery") {
-        found.retain(|endpoint| {
-            let is_plain = endpoint.starts_with("http://");
-            if is_plain {
-                eprintln!("ignoring discovered insecure endpoint {}", quote(endpoint.as_bytes()));
-            }
-            !is_plain
-        });
+        ignore_plain(&mut found);
     }
     Ok(if found.is_empty() { typed() } else { found })
 }

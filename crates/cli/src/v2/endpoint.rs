@@ -2,7 +2,7 @@
 
 use super::Exit;
 use super::flags::Given;
-use crate::ctl::client::{Discovery, look_up};
+use crate::ctl::client::{Discovery, ignore_plain, look_up};
 use quorate_text::quote;
 
 /// Where etcdctl looks when nobody says anything.
@@ -29,13 +29,9 @@ fn discovered(given: &Given) -> Result<Vec<String>, Exit> {
     }
     let service_name = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
     let mut found = Discovery { domain, service_name }.endpoints(look_up).map_err(Exit::usage)?;
-    found.retain(|endpoint| {
-        let is_refused = !insecure && endpoint.starts_with("http://");
-        if is_refused {
-            eprintln!("ignoring discovered insecure endpoint {}", quote(endpoint.as_bytes()));
-        }
-        !is_refused
-    });
+    if !insecure {
+        ignore_plain(&mut found);
+    }
     Ok(found)
 }
 

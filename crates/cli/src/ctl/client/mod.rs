@@ -26,7 +26,7 @@ pub(crate) use connect::{Route, connect};
 pub(crate) use dial::{Stream, dial_for_http1};
 pub(crate) use quorate_dns::look_up;
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
-pub(crate) use srv::Discovery;
+pub(crate) use srv::{Discovery, ignore_plain};
 pub(crate) use tls::{Tls, TlsFiles, Verification};
 pub(crate) use watch::{Watch, WatchReply};
 

@@ -3,6 +3,7 @@
 //! Not here: how name servers are asked ([`quorate_dns`]), and when. The invariant: protected endpoints come first.
 
 use quorate_dns::Srv;
+use quorate_text::quote;
 
 /// Which records to ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,13 @@ impl Discovery {
             (Err(secure), Err(plain)) => Err(format!("dns lookup errors: {secure} and {plain}")),
             (secure, plain) => Ok([secure.unwrap_or_default(), plain.unwrap_or_default()].concat()),
         }
+    }
+}
+
+/// Leaves out the discovered endpoints without TLS, and names each.
+pub(crate) fn ignore_plain(endpoints: &mut Vec<String>) {
+    for plain in endpoints.extract_if(.., |endpoint| endpoint.starts_with("http://")) {
+        eprintln!("ignoring discovered insecure endpoint {}", quote(plain.as_bytes()));
     }
 }
 
