@@ -1,7 +1,7 @@
 //! Help in the form of etcdctl's library.
 
 use super::flags::{Flag, Kind};
-use super::tree::{COMMANDS, Command, Doing, FLAGS};
+use super::tree::{Command, Doing, FLAGS};
 use quorate_text::quote;
 
 /// The release whose command line this is.
@@ -69,11 +69,6 @@ pub(super) fn program(path: &str, usage: &str, commands: &[&[Command]], is_group
         columns(&rows, "   ").join("\n"),
         options.join("\n")
     )
-}
-
-/// The program's page.
-pub(super) fn root(program_name: &str, own: &[Command]) -> String {
-    program(program_name, "A simple command line client for etcd.", &[COMMANDS, own], false)
 }
 
 /// The page of a group.

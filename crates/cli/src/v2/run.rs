@@ -52,49 +52,51 @@ fn is_help(word: &str) -> bool {
     matches!(word.trim_start_matches('-'), "help" | "h")
 }
 
-fn find<'a>(commands: &'a [Command], name: &str) -> Option<&'a Command> {
-    commands.iter().find(|command| command.name == name)
-}
-
-/// A command of the program; those that etcdctl has not exist only under its own name.
-fn find_in(program: &str, name: &str) -> Option<&'static Command> {
-    find(COMMANDS, name).or_else(|| find(own(program), name))
-}
-
-fn own(program: &str) -> &'static [Command] {
-    if program == ETCDCTL { &[] } else { OWN_COMMANDS }
-}
-
 /// The program by etcd's name.
 const ETCDCTL: &str = "etcdctl";
 
 fn start(arguments: &[String], program: &'static str) -> Result<(), Exit> {
+    // Commands that etcdctl has not exist only under the program's own name.
+    let commands = [COMMANDS, if program == ETCDCTL { &[] } else { OWN_COMMANDS }];
+    let page = help::program(program, "A simple command line client for etcd.", &commands, false);
     let global = flags::read(FLAGS, true, arguments).map_err(|reason| {
         // As in etcdctl, only this one is told without a word in front.
         let is_plain = reason.starts_with(flags::TWO_FORMS);
         let told = if is_plain { format!("{reason}\n") } else { format!("Incorrect Usage. {reason}\n\n") };
-        misused(&reason, &(told + &help::root(program, own(program))))
+        misused(&reason, &(told + &page))
     })?;
     if global.help {
-        return print(&help::root(program, own(program)));
+        return print(&page);
     }
     if global.version {
         return print(&help::version());
     }
-    let Some((name, words)) = global.words.split_first() else { return print(&help::root(program, own(program))) };
-    if is_help(name) {
-        let Some(topic) = words.first() else { return print(&help::root(program, own(program))) };
-        if is_help(topic) {
-            return print(&help::help(""));
+    Menu { path: program, commands: &commands, overview: page, help_path: "" }.choose(&global, &global.words)
+}
+
+/// The commands of the program or of a group, of which the next word chooses one.
+struct Menu<'a> {
+    /// The words that lead here.
+    path: &'a str,
+    commands: &'a [&'a [Command]],
+    /// The page for `help` without a topic.
+    overview: String,
+    /// What `help help` calls the command.
+    help_path: &'a str,
+}
+
+impl Menu<'_> {
+    fn choose(&self, global: &Given, words: &[String]) -> Result<(), Exit> {
+        let Self { path, commands, overview, help_path } = self;
+        let find = |name: &str| {
+            commands.iter().copied().flatten().find(|command| command.name == name).ok_or_else(|| no_topic(name))
+        };
+        match words {
+            [name, words @ ..] if !is_help(name) => run(find(name)?, &format!("{path} {name}"), global, words),
+            [] | [_] => print(overview),
+            [_, topic, ..] if is_help(topic) => print(&help::help(help_path)),
+            [_, topic, ..] => print(&help::command(&format!("{path} {topic}"), find(topic)?)),
         }
-        let command = find_in(program, topic).ok_or_else(|| no_topic(topic))?;
-        return print(&help::command(&format!("{program} {topic}"), command));
-    }
-    let command = find_in(program, name).ok_or_else(|| no_topic(name))?;
-    let path = format!("{program} {name}");
-    match &command.action {
-        Doing::Run(_) => run(command, &path, &global, words),
-        Doing::Group(commands) => run_of_group(command, commands, &path, &global, words),
     }
 }
 
@@ -108,32 +110,24 @@ fn run_of_group(
     let page = help::group(path, group, commands);
     let given = flags::read(&[], false, words)
         .map_err(|reason| misused(&reason, &format!("Incorrect Usage. {reason}\n\n{page}")))?;
-    if given.help {
+    if given.help || given.words.is_empty() {
         return print(&page);
     }
-    let Some((name, words)) = given.words.split_first() else { return print(&page) };
-    if is_help(name) {
-        let Some(topic) = words.first() else {
-            return print(&help::program(path, group.usage, &[commands], true));
-        };
-        if is_help(topic) {
-            return print(&help::help(&format!("{path} help")));
-        }
-        let command = find(commands, topic).ok_or_else(|| no_topic(topic))?;
-        return print(&help::command(&format!("{path} {topic}"), command));
-    }
-    let command = find(commands, name).ok_or_else(|| no_topic(name))?;
-    run(command, &format!("{path} {name}"), global, words)
+    let overview = help::program(path, group.usage, &[commands], true);
+    Menu { path, commands: &[commands], overview, help_path: &format!("{path} help") }.choose(global, &given.words)
 }
 
 fn run(command: &Command, path: &str, global: &Given, words: &[String]) -> Result<(), Exit> {
+    let action = match command.action {
+        Doing::Run(action) => action,
+        Doing::Group(commands) => return run_of_group(command, commands, path, global, words),
+    };
     let page = help::command(path, command);
     let given = flags::read(command.flags, false, &flags::reordered(command.flags, words))
         .map_err(|reason| misused(&reason, &format!("Incorrect Usage: {reason}\n\n{page}")))?;
     if given.help {
         return print(&page);
     }
-    let Doing::Run(action) = &command.action else { return print(&page) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Exit::usage)?;
     let result = runtime.block_on(action.start(Context { global: global.clone(), given }));
     // A thread that still waits for a line of input must not hold up the end.
