@@ -48,12 +48,8 @@ pub(super) struct Given {
 }
 
 impl Given {
-    fn last(&self, flag: &str) -> &str {
-        self.values.get(flag).and_then(|values| values.last()).map_or("", String::as_str)
-    }
-
     pub(super) fn text(&self, flag: &str) -> &str {
-        self.last(flag)
+        self.values.get(flag).and_then(|values| values.last()).map_or("", String::as_str)
     }
 
     pub(super) fn texts(&self, flag: &str) -> Vec<String> {
@@ -61,15 +57,15 @@ impl Given {
     }
 
     pub(super) fn is_set(&self, flag: &str) -> bool {
-        self.last(flag) == "true"
+        self.text(flag) == "true"
     }
 
     pub(super) fn int(&self, flag: &str) -> i64 {
-        self.last(flag).parse().unwrap_or(0)
+        self.text(flag).parse().unwrap_or(0)
     }
 
     pub(super) fn duration(&self, flag: &str) -> Duration {
-        parse_duration(self.last(flag)).unwrap_or_default()
+        parse_duration(self.text(flag)).unwrap_or_default()
     }
 }
 

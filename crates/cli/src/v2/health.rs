@@ -1,7 +1,7 @@
 //! `cluster-health`.
 
 use super::http::{Asked, Client};
-use super::members::listed;
+use super::members::{listed, urls};
 use super::run::{Context, HEALTH_PAUSE};
 use super::show::{print, text};
 use super::{Exit, SERVER, UNHEALTHY};
@@ -10,9 +10,7 @@ use serde_json::Value;
 
 /// What a member's page says, or why it says nothing.
 async fn is_healthy(client: &Client, url: &str, deadline: Option<tokio::time::Instant>) -> Result<bool, String> {
-    let Client { timeout, debug, .. } = *client;
-    let endpoints = vec![url.to_owned()];
-    let client = Client { endpoints, tls: client.tls.clone(), credentials: None, timeout, debug };
+    let client = Client { endpoints: vec![url.to_owned()], credentials: None, ..client.clone() };
     let asked = Asked::new("GET", "/health");
     match client.ask_raw(&asked, deadline).await {
         Err(reason) => Err(format!("Get \"{url}/health\": {reason}")),
@@ -61,7 +59,7 @@ pub(super) async fn cluster_health(context: Context) -> Result<(), Exit> {
 /// Tells how a member is; whether it is well.
 async fn check(context: &Context, client: &Client, member: &Value) -> Result<bool, Exit> {
     let id = text(member, "id");
-    let urls: Vec<&str> = member["clientURLs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let urls = urls(member, "clientURLs");
     if urls.is_empty() {
         print(&format!("member {id} is unreachable: no available published client urls\n"))?;
         return Ok(false);

@@ -17,7 +17,8 @@ pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result
     Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
 }
 
-fn urls(member: &Value, name: &str) -> Vec<String> {
+/// The URLs that a member lists under a name.
+pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
     let urls = member[name].as_array().into_iter().flatten();
     urls.filter_map(|url| Some(url.as_str()?.to_owned())).collect()
 }

@@ -4,7 +4,8 @@
 
 use super::endpoint::{discovery, endpoints, flag_or_variable};
 use super::flags::{self, Given};
-use super::http::{Answer, Asked, Client, Fault};
+use super::http::{Answer, Client, Fault};
+use super::members::{listed, urls};
 use super::show::print;
 use super::tree::{COMMANDS, Command, Doing, FLAGS, OWN_COMMANDS};
 use super::{CONNECTION, Exit, SERVER, help};
@@ -231,11 +232,8 @@ impl Context {
 
 /// The endpoints that all members publish.
 async fn sync(client: &Client, deadline: Option<Instant>) -> Result<Vec<String>, Fault> {
-    let answer = client.ask(&Asked::new("GET", "/v2/members"), deadline).await?;
-    let members = expect_json(&answer, &[200])?;
-    let members = members["members"].as_array().cloned().unwrap_or_default();
-    let urls = members.iter().flat_map(|member| member["clientURLs"].as_array().into_iter().flatten());
-    let published: Vec<String> = urls.filter_map(|url| Some(url.as_str()?.to_owned())).collect();
+    let members = listed(client, deadline).await?;
+    let published: Vec<String> = members.iter().flat_map(|member| urls(member, "clientURLs")).collect();
     if published.is_empty() { Err(Fault::NoEndpoints) } else { Ok(published) }
 }
 
