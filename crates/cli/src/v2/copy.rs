@@ -3,21 +3,18 @@
 //! Not here: users and roles, whose passwords no API tells. The invariant: with `--follow`, no change of the source
 //! between the listing and the first event is missed; without, the target has what the source had at one index.
 
-use super::http::{Answer, Asked, Client, Fault};
-use super::keys::{Fields, path};
+use super::http::{Answer, Asked, Client};
+use super::keys::{Change, change, request, with_form};
 use super::run::{Context, name_and_password};
 use super::show::{self, is_dir, print, text};
-use super::watch::Events;
+use super::watch::{Events, listen};
 use super::{Exit, SERVER};
-use crate::ctl::interrupt::Interrupt;
 use quorate_text::word;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
-
-const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Codes of the v2 API.
 const KEY_NOT_FOUND: u64 = 100;
@@ -37,49 +34,27 @@ struct Tally {
     directories: u64,
 }
 
-fn fault(fault: &Fault) -> Exit {
-    Exit::error(SERVER, fault)
-}
-
-fn path_of(node: &Value) -> String {
-    path(&word::from_bytes(text(node, "key").as_bytes()))
+/// A text of a node, as a word of the command line would have it.
+fn word_of(node: &Value, name: &str) -> String {
+    word::from_bytes(text(node, name).as_bytes())
 }
 
 /// A node as a request; a directory that is there gets its time to live.
 fn write(node: &Value, is_there: bool) -> Asked {
-    let (mut query, mut form) = (Fields::default(), Fields::default());
-    if is_dir(node) {
-        query.set("dir", "true");
-        if is_there {
-            query.set("prevExist", "true");
-        }
-    } else {
-        form.set("value", word::from_bytes(text(node, "value").as_bytes()));
-    }
-    if let Some(ttl_s) = node["ttl"].as_i64() {
-        form.set("ttl", ttl_s.max(1).to_string());
-    }
-    let asked = Asked::new("PUT", query.query(&path_of(node)));
-    Asked { body: Some((FORM, form.into_text())), ..asked }
-}
-
-/// A key with everything below it.
-fn remove(key: &Value) -> Asked {
-    let mut fields = Fields::default();
-    fields.set("recursive", "true");
-    Asked::new("DELETE", fields.query(&path_of(key)))
+    let value = (!is_dir(node)).then(|| word_of(node, "value"));
+    let prev_exist = (is_dir(node) && is_there).then_some("true");
+    let ttl_s = node["ttl"].as_i64().map_or(0, |ttl_s| ttl_s.max(1));
+    change(&word_of(node, "key"), &Change { value, ttl_s, prev_exist, ..Change::default() })
 }
 
 /// Another time to live for what is there, of which no watcher hears.
 fn renew(node: &Value, ttl_s: i64) -> Asked {
-    let mut form = Fields::default();
-    form.set("refresh", "true");
-    form.set("prevExist", "true");
-    form.set("ttl", ttl_s.max(1).to_string());
+    let ttl_s = ttl_s.max(1).to_string();
+    let mut form = vec![("refresh", "true"), ("prevExist", "true"), ("ttl", &ttl_s)];
     if is_dir(node) {
-        form.set("dir", "true");
+        form.push(("dir", "true"));
     }
-    Asked { body: Some((FORM, form.into_text())), ..Asked::new("PUT", path_of(node)) }
+    with_form(request("PUT", &word_of(node, "key"), &[]), &form)
 }
 
 /// An answer's failure, unless its code is among those that do not matter.
@@ -115,7 +90,24 @@ struct Copying<'a> {
 
 impl Copying<'_> {
     async fn ask(&self, client: &Client, asked: &Asked) -> Result<Answer, Exit> {
-        client.ask(asked, self.context.deadline()).await.map_err(|error| fault(&error))
+        Ok(client.ask(asked, self.context.deadline()).await?)
+    }
+
+    /// Makes a change at the target; `false` if it is refused with one of the codes that do not matter.
+    async fn apply(&self, asked: &Asked, harmless: &[u64]) -> Result<bool, Exit> {
+        judged(&self.ask(&self.target, asked).await?, harmless)
+    }
+
+    /// Deletes a key of the target with everything below it; `false` if there is none.
+    async fn remove(&self, node: &Value) -> Result<bool, Exit> {
+        self.apply(&request("DELETE", &word_of(node, "key"), &[("recursive", "true")]), &[KEY_NOT_FOUND]).await
+    }
+
+    /// The document that answers a question about a key; null if there is no such key.
+    async fn read(&self, client: &Client, asked: &Asked) -> Result<Value, Exit> {
+        let answer = self.ask(client, asked).await?;
+        let reply = if judged(&answer, &[KEY_NOT_FOUND])? { show::read(&answer)? } else { None };
+        Ok(reply.map(|reply| reply.document).unwrap_or_default())
     }
 
     /// Whether the target is the source: what is written there is found here. Their IDs tell nothing, as clusters that were set up by
@@ -123,13 +115,11 @@ impl Copying<'_> {
     async fn is_of_one_cluster(&self) -> Result<bool, Exit> {
         let key = format!("/_copy-{:016x}", rand::random::<u64>());
         let node = json!({ "key": key, "value": "", "ttl": PROBE_TTL_SECONDS });
-        if !judged(&self.ask(&self.target, &write(&node, false)).await?, &[NOT_ALLOWED])? {
+        if !self.apply(&write(&node, false), &[NOT_ALLOWED]).await? {
             return Ok(false);
         }
-        let mut fields = Fields::default();
-        fields.set("quorum", "true");
-        let found = self.ask(&self.source, &Asked::new("GET", fields.query(&path(&key)))).await?;
-        judged(&self.ask(&self.target, &remove(&node)).await?, &[KEY_NOT_FOUND])?;
+        let found = self.ask(&self.source, &request("GET", &key, &[("quorum", "true")])).await?;
+        self.remove(&node).await?;
         judged(&found, &[KEY_NOT_FOUND, NOT_ALLOWED])
     }
 
@@ -139,12 +129,12 @@ impl Copying<'_> {
             // It is everywhere.
             return Ok(());
         }
-        if !judged(&self.ask(&self.target, &write(node, false)).await?, &[NOT_FILE])? {
+        if !self.apply(&write(node, false), &[NOT_FILE]).await? {
             // A directory is in the place. What was a file at the source may be below it.
             if !is_dir(node) {
-                judged(&self.ask(&self.target, &remove(node)).await?, &[KEY_NOT_FOUND])?;
+                self.remove(node).await?;
             }
-            judged(&self.ask(&self.target, &write(node, is_dir(node))).await?, &[])?;
+            self.apply(&write(node, is_dir(node)), &[]).await?;
         }
         self.note_life(node);
         Ok(())
@@ -177,16 +167,12 @@ impl Copying<'_> {
 
     /// Deletes what the target has below a directory, and the listing has not.
     async fn delete_others(&self, prefix: &str, listing: &Value) -> Result<u64, Exit> {
-        let answer = self.ask(&self.target, &listed(prefix)).await?;
-        if !judged(&answer, &[KEY_NOT_FOUND])? {
-            return Ok(0);
-        }
-        let there = show::read(&answer)?.map(|reply| reply.document).unwrap_or_default();
+        let there = self.read(&self.target, &listed(prefix)).await?;
         let wanted: BTreeSet<&str> = nodes(listing).map(|node| text(node, "key")).collect();
         let mut deleted = 0;
         for node in nodes(&there["node"]).filter(|node| !is_root(node) && !wanted.contains(text(node, "key"))) {
             // What is below a directory went with it.
-            deleted += u64::from(judged(&self.ask(&self.target, &remove(node)).await?, &[KEY_NOT_FOUND])?);
+            deleted += u64::from(self.remove(node).await?);
         }
         Ok(deleted)
     }
@@ -198,7 +184,7 @@ impl Copying<'_> {
             return self.put(node).await;
         }
         self.living.remove(text(node, "key"));
-        judged(&self.ask(&self.target, &remove(node)).await?, &[KEY_NOT_FOUND]).map(drop)
+        self.remove(node).await.map(drop)
     }
 
     /// Waits until a key that ends by itself is due, and gives it the time that it has at the source.
@@ -206,18 +192,12 @@ impl Copying<'_> {
         let next = self.living.iter().min_by_key(|(_, due)| **due).map(|(key, due)| (key.clone(), *due));
         let Some((key, due)) = next else { return std::future::pending().await };
         tokio::time::sleep_until(due).await;
-        let mut fields = Fields::default();
-        fields.set("quorum", "true");
-        let asked = Asked::new("GET", fields.query(&path(&word::from_bytes(key.as_bytes()))));
-        let answer = self.ask(&self.source, &asked).await?;
-        let document = match judged(&answer, &[KEY_NOT_FOUND])? {
-            true => show::read(&answer)?.map(|reply| reply.document).unwrap_or_default(),
-            // An event tells of its end.
-            false => Value::Null,
-        };
+        let asked = request("GET", &word::from_bytes(key.as_bytes()), &[("quorum", "true")]);
+        // If the key is gone, an event tells of its end.
+        let document = self.read(&self.source, &asked).await?;
         let node = &document["node"];
         if let Some(ttl_s) = node["ttl"].as_i64()
-            && !judged(&self.ask(&self.target, &renew(node, ttl_s)).await?, &[KEY_NOT_FOUND])?
+            && !self.apply(&renew(node, ttl_s), &[KEY_NOT_FOUND]).await?
         {
             self.put(node).await?;
         }
@@ -231,11 +211,8 @@ impl Copying<'_> {
 
 /// The question for everything below a directory.
 fn listed(prefix: &str) -> Asked {
-    let mut fields = Fields::default();
-    for name in ["recursive", "quorum", "sorted"] {
-        fields.set(name, "true");
-    }
-    Asked { is_wait: true, ..Asked::new("GET", fields.query(&path(prefix))) }
+    let asked = request("GET", prefix, &[("recursive", "true"), ("quorum", "true"), ("sorted", "true")]);
+    Asked { is_wait: true, ..asked }
 }
 
 pub(super) async fn copy(context: Context) -> Result<(), Exit> {
@@ -249,14 +226,13 @@ pub(super) async fn copy(context: Context) -> Result<(), Exit> {
     };
     let target = context.client().await?;
     let endpoints: Vec<String> = from.split(',').map(str::to_owned).collect();
-    let Client { tls, timeout, debug, .. } = context.client_as_told()?;
-    let source = Client { endpoints, tls, credentials, timeout, debug };
+    let source = Client { endpoints, credentials, ..context.client_as_told()? };
     let prefix = context.given.text("prefix").to_owned();
     let mut copying = Copying { source: source.clone(), target, context: &context, living: BTreeMap::new() };
     if copying.is_of_one_cluster().await? {
         return Err(Exit::usage("copy: --from names the cluster that the keys are to be copied to"));
     }
-    let answer = source.ask(&listed(&prefix), None).await.map_err(|error| fault(&error))?;
+    let answer = source.ask(&listed(&prefix), None).await?;
     let listing = show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "the source answers nothing"))?;
     let mut events = Events::behind(source, &prefix, listing.index);
     let Tally { keys, directories } = copying.put_all(&listing.document["node"]).await?;
@@ -268,7 +244,7 @@ pub(super) async fn copy(context: Context) -> Result<(), Exit> {
     if !context.given.is_set("follow") {
         return Ok(());
     }
-    let mut interrupt = Interrupt::listen().map_err(|failure| Exit::usage(failure.message))?;
+    let mut interrupt = listen()?;
     print("following: end with CTRL+C when nothing writes to the source any more\n")?;
     loop {
         // One question stays open until an event answers it: the source's memory is short, and refreshes, which answer nothing,
@@ -294,6 +270,7 @@ pub(super) async fn copy(context: Context) -> Result<(), Exit> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v2::keys::FORM;
 
     #[test]
     fn nodes_are_written_with_their_time_to_live() {

@@ -4,8 +4,8 @@ use super::http::{Asked, Client};
 use super::members::{listed, urls};
 use super::run::{Context, HEALTH_PAUSE};
 use super::show::{print, text};
+use super::watch::listen;
 use super::{Exit, SERVER, UNHEALTHY};
-use crate::ctl::interrupt::Interrupt;
 use serde_json::Value;
 
 /// What a member's page says, or why it says nothing.
@@ -22,7 +22,7 @@ async fn is_healthy(client: &Client, url: &str, deadline: Option<tokio::time::In
 }
 
 pub(super) async fn cluster_health(context: Context) -> Result<(), Exit> {
-    let mut interrupt = Interrupt::listen().map_err(|failure| Exit::usage(failure.message))?;
+    let mut interrupt = listen()?;
     let client = context.client_as_told()?;
     if client.debug {
         eprintln!("Cluster-Endpoints: {}", client.endpoints.join(", "));

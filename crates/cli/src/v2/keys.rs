@@ -1,7 +1,7 @@
 //! The commands for keys and directories.
 
 use super::http::Asked;
-use super::run::{Context, seconds};
+use super::run::Context;
 use super::show::{self, Reply, is_dir, text};
 use super::{Exit, SERVER, USAGE};
 use quorate_store::v2::clean;
@@ -9,10 +9,10 @@ use quorate_text::percent::escaped;
 use quorate_text::word;
 use std::io::Read;
 
-const FORM: &str = "application/x-www-form-urlencoded";
+pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 
 /// The path of a key in requests, as Go cleans it: a slash at its end stays.
-pub(super) fn path(key: &str) -> String {
+fn path(key: &str) -> String {
     let bytes = word::bytes(key);
     let mut path = "/v2/keys".to_owned();
     for part in clean(&bytes).split(|&byte| byte == b'/').filter(|part| !part.is_empty()) {
@@ -26,29 +26,23 @@ pub(super) fn path(key: &str) -> String {
 }
 
 /// A query or a form.
-#[derive(Default)]
-pub(super) struct Fields(String);
-
-impl Fields {
-    pub(super) fn set(&mut self, name: &str, value: impl AsRef<str>) {
-        if !self.0.is_empty() {
-            self.0.push('&');
-        }
-        self.0 += &format!("{name}={}", escaped(&word::bytes(value.as_ref())));
-    }
-
-    /// As a body.
-    pub(super) fn into_text(self) -> String {
-        self.0
-    }
-
-    /// Behind a path.
-    pub(super) fn query(&self, path: &str) -> String {
-        if self.0.is_empty() { path.to_owned() } else { format!("{path}?{}", self.0) }
-    }
+fn encoded(fields: &[(&str, &str)]) -> String {
+    let fields = fields.iter().map(|(name, value)| format!("{name}={}", escaped(&word::bytes(value))));
+    fields.collect::<Vec<_>>().join("&")
 }
 
-fn key_of(context: &Context) -> Result<String, Exit> {
+/// A request about a key, with the fields of its query.
+pub(super) fn request(method: &'static str, key: &str, query: &[(&str, &str)]) -> Asked {
+    let path = path(key);
+    Asked::new(method, if query.is_empty() { path } else { format!("{path}?{}", encoded(query)) })
+}
+
+/// The same request with a form as its body.
+pub(super) fn with_form(asked: Asked, form: &[(&str, &str)]) -> Asked {
+    Asked { body: Some((FORM, encoded(form))), ..asked }
+}
+
+pub(super) fn key_of(context: &Context) -> Result<String, Exit> {
     context.words().first().cloned().ok_or_else(|| Exit::plain(USAGE, "key required"))
 }
 
@@ -67,91 +61,75 @@ fn value_of(context: &Context) -> Result<String, Exit> {
 async fn ask(context: &Context, asked: impl FnOnce() -> Result<Asked, Exit>) -> Result<Reply, Exit> {
     let client = context.client().await?;
     let asked = asked()?;
-    let answer = client.ask(&asked, context.deadline()).await.map_err(|fault| Exit::error(SERVER, &fault))?;
+    let answer = client.ask(&asked, context.deadline()).await?;
     show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "client: response body is empty"))
 }
 
 /// What a change says beside the key.
 #[derive(Default)]
-struct Change {
-    value: Option<String>,
-    ttl_s: i64,
-    prev_exist: Option<&'static str>,
-    prev_value: String,
-    prev_index: i64,
-    method: Option<&'static str>,
+pub(super) struct Change {
+    /// `None` makes a directory.
+    pub(super) value: Option<String>,
+    /// Seconds of the key's life; it has no end unless they are above zero.
+    pub(super) ttl_s: i64,
+    pub(super) prev_exist: Option<&'static str>,
+    pub(super) prev_value: String,
+    pub(super) prev_index: i64,
+    pub(super) method: Option<&'static str>,
 }
 
-fn change(key: &str, change: &Change) -> Asked {
-    let (mut query, mut form) = (Fields::default(), Fields::default());
+/// The request that makes a change.
+pub(super) fn change(key: &str, change: &Change) -> Asked {
+    let (prev_index, ttl_s) = (change.prev_index.cast_unsigned().to_string(), change.ttl_s.to_string());
+    let (mut query, mut form) = (Vec::new(), Vec::new());
     match &change.value {
-        None => query.set("dir", "true"),
-        Some(value) => form.set("value", value),
+        None => query.push(("dir", "true")),
+        Some(value) => form.push(("value", value.as_str())),
     }
     if let Some(prev_exist) = change.prev_exist {
-        query.set("prevExist", prev_exist);
+        query.push(("prevExist", prev_exist));
     }
     if change.prev_index != 0 {
-        query.set("prevIndex", change.prev_index.cast_unsigned().to_string());
+        query.push(("prevIndex", &prev_index));
     }
     if !change.prev_value.is_empty() {
-        query.set("prevValue", &change.prev_value);
+        query.push(("prevValue", &change.prev_value));
     }
-    if let Some(ttl_s) = seconds(change.ttl_s) {
-        form.set("ttl", ttl_s.to_string());
+    if change.ttl_s > 0 {
+        form.push(("ttl", &ttl_s));
     }
-    let asked = Asked::new(change.method.unwrap_or("PUT"), query.query(&path(key)));
-    Asked { body: Some((FORM, form.0)), is_one_shot: change.prev_exist == Some("false"), ..asked }
+    let asked = with_form(request(change.method.unwrap_or("PUT"), key, &query), &form);
+    Asked { is_one_shot: change.prev_exist == Some("false"), ..asked }
 }
 
-async fn changed(context: &Context, make: impl FnOnce(&Context) -> Result<Change, Exit>) -> Result<Reply, Exit> {
-    ask(context, || {
-        let key = key_of(context)?;
-        Ok(change(&key, &make(context)?))
-    })
-    .await
+/// Writes the command's value and time to live, in the way that `how` says, and shows the key.
+async fn write(context: &Context, how: Change) -> Result<(), Exit> {
+    let ttl_s = context.given.int("ttl");
+    let asked = || Ok(change(&key_of(context)?, &Change { value: Some(value_of(context)?), ttl_s, ..how }));
+    show::key(&ask(context, asked).await?, context.output())
 }
 
 pub(super) async fn set(context: Context) -> Result<(), Exit> {
-    let reply = changed(&context, |context| {
-        Ok(Change {
-            value: Some(value_of(context)?),
-            ttl_s: context.given.int("ttl"),
-            prev_value: context.given.text("swap-with-value").to_owned(),
-            prev_index: context.given.int("swap-with-index"),
-            ..Change::default()
-        })
-    })
-    .await?;
-    show::key(&reply, context.output())
+    let prev_value = context.given.text("swap-with-value").to_owned();
+    let prev_index = context.given.int("swap-with-index");
+    write(&context, Change { prev_value, prev_index, ..Change::default() }).await
 }
 
 pub(super) async fn update(context: Context) -> Result<(), Exit> {
-    let reply = changed(&context, |context| {
-        let (value, ttl_s) = (Some(value_of(context)?), context.given.int("ttl"));
-        Ok(Change { value, ttl_s, prev_exist: Some("true"), ..Change::default() })
-    })
-    .await?;
-    show::key(&reply, context.output())
+    write(&context, Change { prev_exist: Some("true"), ..Change::default() }).await
 }
 
 pub(super) async fn mk(context: Context) -> Result<(), Exit> {
-    let in_order = context.given.is_set("in-order");
-    let reply = changed(&context, |context| {
-        let (value, ttl_s) = (Some(value_of(context)?), context.given.int("ttl"));
-        Ok(match in_order {
-            true => Change { value, ttl_s, method: Some("POST"), ..Change::default() },
-            false => Change { value, ttl_s, prev_exist: Some("false"), ..Change::default() },
-        })
-    })
-    .await?;
-    show::key(&reply, context.output())
+    let how = match context.given.is_set("in-order") {
+        true => Change { method: Some("POST"), ..Change::default() },
+        false => Change { prev_exist: Some("false"), ..Change::default() },
+    };
+    write(&context, how).await
 }
 
 async fn directory(context: Context, prev_exist: Option<&'static str>) -> Result<(), Exit> {
-    let reply =
-        changed(&context, |context| Ok(Change { ttl_s: context.given.int("ttl"), prev_exist, ..Change::default() }))
-            .await?;
+    let how = Change { ttl_s: context.given.int("ttl"), prev_exist, ..Change::default() };
+    let reply = ask(&context, || Ok(change(&key_of(&context)?, &how))).await?;
     if context.output() == "simple" { Ok(()) } else { show::key(&reply, context.output()) }
 }
 
@@ -167,12 +145,8 @@ pub(super) async fn updatedir(context: Context) -> Result<(), Exit> {
     directory(context, Some("true")).await
 }
 
-async fn removed(context: &Context, fields: Fields) -> Result<(), Exit> {
-    let reply = ask(context, || {
-        let asked = Asked::new("DELETE", fields.query(&path(&key_of(context)?)));
-        Ok(Asked { is_one_shot: true, ..asked })
-    })
-    .await?;
+async fn removed(context: &Context, query: &[(&str, &str)]) -> Result<(), Exit> {
+    let reply = ask(context, || Ok(Asked { is_one_shot: true, ..request("DELETE", &key_of(context)?, query) })).await?;
     if is_dir(&reply.document["node"]) && context.output() == "simple" {
         return Ok(());
     }
@@ -180,33 +154,29 @@ async fn removed(context: &Context, fields: Fields) -> Result<(), Exit> {
 }
 
 pub(super) async fn rm(context: Context) -> Result<(), Exit> {
-    let mut fields = Fields::default();
+    let prev_index = context.given.int("with-index").cast_unsigned().to_string();
+    let mut query = Vec::new();
     for name in ["recursive", "dir"] {
         if context.given.is_set(name) {
-            fields.set(name, "true");
+            query.push((name, "true"));
         }
     }
     if !context.given.text("with-value").is_empty() {
-        fields.set("prevValue", context.given.text("with-value"));
+        query.push(("prevValue", context.given.text("with-value")));
     }
     if context.given.int("with-index") != 0 {
-        fields.set("prevIndex", context.given.int("with-index").cast_unsigned().to_string());
+        query.push(("prevIndex", &prev_index));
     }
-    removed(&context, fields).await
+    removed(&context, &query).await
 }
 
 pub(super) async fn rmdir(context: Context) -> Result<(), Exit> {
-    let mut fields = Fields::default();
-    fields.set("dir", "true");
-    removed(&context, fields).await
+    removed(&context, &[("dir", "true")]).await
 }
 
 fn read(context: &Context, key: &str) -> Asked {
-    let mut fields = Fields::default();
-    for (field, flag) in [("quorum", "quorum"), ("recursive", "recursive"), ("sorted", "sort")] {
-        fields.set(field, context.given.is_set(flag).to_string());
-    }
-    Asked::new("GET", fields.query(&path(key)))
+    let said = |flag| if context.given.is_set(flag) { "true" } else { "false" };
+    request("GET", key, &[("quorum", said("quorum")), ("recursive", said("recursive")), ("sorted", said("sort"))])
 }
 
 pub(super) async fn get(context: Context) -> Result<(), Exit> {

@@ -56,3 +56,10 @@ impl Exit {
         Self { code, text: format!("Error:  {text}\n") }
     }
 }
+
+/// A request about keys got no answer.
+impl From<http::Fault> for Exit {
+    fn from(fault: http::Fault) -> Self {
+        Self::error(SERVER, &fault)
+    }
+}

@@ -261,10 +261,5 @@ pub(super) fn name_and_password(text: &str, prompt: &str) -> Result<(String, Str
     Ok((text.to_owned(), password))
 }
 
-/// What a duration flag of etcdctl means: seconds of a key's life.
-pub(super) fn seconds(flag: i64) -> Option<u64> {
-    u64::try_from(flag).ok().filter(|&seconds| seconds > 0)
-}
-
 /// How long `cluster-health --forever` rests.
 pub(super) const HEALTH_PAUSE: Duration = Duration::from_secs(10);

@@ -1,10 +1,10 @@
 //! `watch` and `exec-watch`.
 
+use super::Exit;
 use super::http::Asked;
-use super::keys::{Fields, path};
+use super::keys::{key_of, request};
 use super::run::Context;
 use super::show::{self, Reply, is_dir, text};
-use super::{Exit, SERVER};
 use crate::ctl::interrupt::Interrupt;
 use quorate_text::word;
 use std::pin::pin;
@@ -34,12 +34,10 @@ impl Events {
 
     pub(super) async fn next(&mut self) -> Result<Reply, Exit> {
         loop {
-            let mut fields = Fields::default();
-            fields.set("recursive", self.recursive.to_string());
-            fields.set("wait", "true");
-            fields.set("waitIndex", self.next.to_string());
-            let asked = Asked { is_wait: true, ..Asked::new("GET", fields.query(&path(&self.key))) };
-            let answer = self.client.ask(&asked, None).await.map_err(|fault| Exit::error(SERVER, &fault))?;
+            let (recursive, index) = (self.recursive.to_string(), self.next.to_string());
+            let asked =
+                request("GET", &self.key, &[("recursive", &recursive), ("wait", "true"), ("waitIndex", &index)]);
+            let answer = self.client.ask(&Asked { is_wait: true, ..asked }, None).await?;
             // A server that stops ends its watches without a word.
             if let Some(reply) = show::read(&answer)? {
                 self.next = reply.document["node"]["modifiedIndex"].as_u64().unwrap_or(0) + 1;
@@ -49,14 +47,14 @@ impl Events {
     }
 }
 
-fn listen() -> Result<Interrupt, Exit> {
+/// Begins to listen for the signals that end a command.
+pub(super) fn listen() -> Result<Interrupt, Exit> {
     Interrupt::listen().map_err(|failure| Exit::usage(failure.message))
 }
 
 pub(super) async fn watch(context: Context) -> Result<(), Exit> {
     let client = context.client().await?;
-    let key = context.words().first().ok_or_else(|| Exit::plain(super::USAGE, "key required"))?;
-    let mut events = Events::new(client, key, &context);
+    let mut events = Events::new(client, &key_of(&context)?, &context);
     let mut interrupt = listen()?;
     loop {
         let reply = tokio::select! {
