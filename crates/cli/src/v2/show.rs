@@ -1,7 +1,8 @@
 //! Answers about keys, as etcdctl shows them.
 
-use super::http::{Answer, Fault};
+use super::http::Answer;
 use super::{Exit, SERVER};
+use crate::ctl::print::json::{list, object, with};
 use crate::ctl::print::write_out;
 use quorate_text::json::go_string;
 use serde_json::{Map, Value, json};
@@ -18,22 +19,20 @@ pub(super) struct Reply {
 /// # Errors
 /// The server's refusal.
 pub(super) fn read(answer: &Answer) -> Result<Option<Reply>, Exit> {
-    let refused = |text: String| Err(Exit::error(SERVER, &Fault::Refusal(text)));
+    let refused = |text: &str| Err(Exit::plain(SERVER, text));
     let succeeded = matches!(answer.status, 200 | 201);
     if succeeded && answer.body.is_empty() {
         return Ok(None);
     }
     let Ok(document) = serde_json::from_slice::<Value>(&answer.body) else {
-        return refused(
-            "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint".to_owned(),
-        );
+        return refused("client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint");
     };
     if succeeded {
         return Ok(Some(Reply { document, index: answer.index }));
     }
-    let text = |name: &str| document[name].as_str().unwrap_or_default().to_owned();
+    let text = |name: &str| text(&document, name);
     let number = |name: &str| document[name].as_u64().unwrap_or(0);
-    refused(format!("{}: {} ({}) [{}]", number("errorCode"), text("message"), text("cause"), number("index")))
+    refused(&format!("{}: {} ({}) [{}]", number("errorCode"), text("message"), text("cause"), number("index")))
 }
 
 pub(super) fn text<'a>(node: &'a Value, name: &str) -> &'a str {
@@ -45,35 +44,26 @@ pub(super) fn is_dir(node: &Value) -> bool {
 }
 
 /// A node with the fields and in the order of Go's client.
-fn put_node(out: &mut String, node: &Value) {
+fn node_json(node: &Value) -> String {
     if node.is_null() {
-        out.push_str("null");
-        return;
+        return "null".to_owned();
     }
-    let _ = write!(out, "{{\"key\":{}", go_string(text(node, "key")));
+    let mut shown = object(&[("key", &go_string(text(node, "key")))]);
     if is_dir(node) {
-        out.push_str(",\"dir\":true");
+        shown = with(shown, &[("dir", &true)]);
     }
-    let _ = write!(out, ",\"value\":{},\"nodes\":", go_string(text(node, "value")));
-    match node["nodes"].as_array() {
-        None => out.push_str("null"),
-        Some(nodes) => {
-            for (position, child) in nodes.iter().enumerate() {
-                out.push(if position == 0 { '[' } else { ',' });
-                put_node(out, child);
-            }
-            out.push_str(if nodes.is_empty() { "[]" } else { "]" });
-        }
+    let nodes = node["nodes"].as_array().map_or_else(|| "null".to_owned(), |nodes| list(nodes.iter().map(node_json)));
+    shown = with(shown, &[("value", &go_string(text(node, "value"))), ("nodes", &nodes)]);
+    for name in ["createdIndex", "modifiedIndex"] {
+        shown = with(shown, &[(name, &node[name].as_u64().unwrap_or(0))]);
     }
-    let number = |name: &str| node[name].as_u64().unwrap_or(0);
-    let _ = write!(out, ",\"createdIndex\":{},\"modifiedIndex\":{}", number("createdIndex"), number("modifiedIndex"));
     if let Some(expiration) = node["expiration"].as_str() {
-        let _ = write!(out, ",\"expiration\":{}", go_string(expiration));
+        shown = with(shown, &[("expiration", &go_string(expiration))]);
     }
     if let Some(ttl) = node["ttl"].as_i64().filter(|&ttl| ttl != 0) {
-        let _ = write!(out, ",\"ttl\":{ttl}");
+        shown = with(shown, &[("ttl", &ttl)]);
     }
-    out.push('}');
+    shown
 }
 
 /// Writes to standard output.
@@ -113,12 +103,8 @@ pub(super) fn key(reply: &Reply, form: &str) -> Result<(), Exit> {
             print(&out)
         }
         "json" => {
-            let mut out = format!("{{\"action\":{},\"node\":", json!(action));
-            put_node(&mut out, node);
-            out.push_str(",\"prevNode\":");
-            put_node(&mut out, &document["prevNode"]);
-            out.push_str("}\n");
-            print(&out)
+            let (node, prev) = (node_json(node), node_json(&document["prevNode"]));
+            print(&(object(&[("action", &json!(action)), ("node", &node), ("prevNode", &prev)]) + "\n"))
         }
         other => {
             eprintln!("Unsupported output format: {other}");
@@ -146,12 +132,10 @@ mod tests {
 
     #[test]
     fn nodes_are_written_as_gos_client_does() {
-        let mut out = String::new();
-        put_node(&mut out, &json!({"key": "/a", "value": "<", "modifiedIndex": 5, "createdIndex": 4, "ttl": 9}));
+        let out = node_json(&json!({"key": "/a", "value": "<", "modifiedIndex": 5, "createdIndex": 4, "ttl": 9}));
         let want = r#"{"key":"/a","value":"\u003c","nodes":null,"createdIndex":4,"modifiedIndex":5,"ttl":9}"#;
         assert_eq!(out, want);
-        out.clear();
-        put_node(&mut out, &json!({"dir": true, "nodes": [{"key": "/a"}, {"key": "/b"}]}));
+        let out = node_json(&json!({"dir": true, "nodes": [{"key": "/a"}, {"key": "/b"}]}));
         assert!(
             out.starts_with(r#"{"key":"","dir":true,"value":"","nodes":[{"key":"/a","value":"","nodes":null"#),
             "{out}"

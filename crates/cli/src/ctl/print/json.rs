@@ -52,7 +52,7 @@ fn plain<M: Described>(message: &M) -> String {
 }
 
 /// An object with further fields at its end. Their values are JSON already.
-fn with(mut object: String, fields: &[(&str, &dyn Display)]) -> String {
+pub(crate) fn with(mut object: String, fields: &[(&str, &dyn Display)]) -> String {
     object.pop();
     for (name, value) in fields {
         let comma = if object == "{" { "" } else { "," };
@@ -61,11 +61,13 @@ fn with(mut object: String, fields: &[(&str, &dyn Display)]) -> String {
     object + "}"
 }
 
-fn object(fields: &[(&str, &dyn Display)]) -> String {
+/// An object of these fields.
+pub(crate) fn object(fields: &[(&str, &dyn Display)]) -> String {
     with("{}".to_owned(), fields)
 }
 
-fn list(values: impl Iterator<Item = String>) -> String {
+/// A list of values that are JSON already.
+pub(crate) fn list(values: impl Iterator<Item = String>) -> String {
     format!("[{}]", values.collect::<Vec<_>>().join(","))
 }
 

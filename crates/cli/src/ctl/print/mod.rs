@@ -4,7 +4,7 @@
 //! the files below it only know how a form looks.
 
 mod fields;
-mod json;
+pub(crate) mod json;
 pub(crate) mod simple;
 pub(crate) mod table;
 #[cfg(test)]
