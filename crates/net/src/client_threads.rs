@@ -125,10 +125,15 @@ impl ClientThreads {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let open = self.open_one();
-        let runtime = open.thread().runtime.clone();
-        let is_here = open.number == own_number();
-        let serving = serve(if is_here { connection } else { connection.moved_to(&runtime)? });
+        let number = self.least_busy();
+        let ClientThread { runtime, connections } = &self.0[number];
+        // A connection is counted where it is served.
+        connections.fetch_add(1, Relaxed);
+        let open = scopeguard::guard(self.clone(), move |threads| {
+            threads.0[number].connections.fetch_sub(1, Relaxed);
+        });
+        let is_here = number == own_number();
+        let serving = serve(if is_here { connection } else { connection.moved_to(runtime)? });
         runtime.spawn(async move {
             serving.await;
             drop(open);
@@ -136,29 +141,10 @@ impl ClientThreads {
         Ok(())
     }
 
-    fn open_one(&self) -> Open {
+    /// The number of the thread with the fewest open connections.
+    fn least_busy(&self) -> usize {
         let fewest = self.0.iter().enumerate().min_by_key(|(_, thread)| thread.connections.load(Relaxed));
-        let number = fewest.map_or(0, |(number, _)| number);
-        self.0[number].connections.fetch_add(1, Relaxed);
-        Open { threads: self.clone(), number }
-    }
-}
-
-/// A connection that is counted where it is served.
-struct Open {
-    threads: ClientThreads,
-    number: usize,
-}
-
-impl Open {
-    fn thread(&self) -> &ClientThread {
-        &self.threads.0[self.number]
-    }
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        self.thread().connections.fetch_sub(1, Relaxed);
+        fewest.map_or(0, |(number, _)| number)
     }
 }
 
@@ -218,6 +204,6 @@ mod tests {
         while threads.0[1].connections.load(Relaxed) == 2 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(threads.open_one().number, 1, "where the fewest are");
+        assert_eq!(threads.least_busy(), 1, "where the fewest are");
     }
 }

@@ -68,26 +68,15 @@ impl Handshakes {
             state.cutters.insert(number, cutter);
             number
         };
-        let running = RunningHandshake { handshakes: self, number };
-        let outcome = tokio::select! {
+        // Given back when the handshake ends, also when its task is dropped.
+        scopeguard::defer! {
+            self.state.lock().cutters.remove(&number);
+        }
+        tokio::select! {
             biased;
             _ = cut => Err(Cut::Crowded),
             outcome = timeout(self.timeout, handshake) => outcome.map_err(|_| Cut::TooSlow),
-        };
-        drop(running);
-        outcome
-    }
-}
-
-/// Given back when the handshake ends, also when its task is dropped.
-struct RunningHandshake<'a> {
-    handshakes: &'a Handshakes,
-    number: u64,
-}
-
-impl Drop for RunningHandshake<'_> {
-    fn drop(&mut self) {
-        self.handshakes.state.lock().cutters.remove(&self.number);
+        }
     }
 }
 
