@@ -155,12 +155,7 @@ impl TlsAcceptor {
 
     /// Shakes hands. Whoever is not let in is written into the log, and its connection closed.
     pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
-        let cut = |reason: &str| Rejected {
-            server_name: String::new(),
-            certificate: None,
-            reason: reason.to_owned(),
-            is_end: false,
-        };
+        let cut = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
         let rejected = match self.handshakes.run(self.handshake(socket, remote)).await {
             Ok(Ok(accepted)) => return Some(accepted),
             Ok(Err(rejected)) => rejected,

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const LINES_PER_SECOND_MAX: u32 = 10;
 
 /// A connection that was not let in.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Rejected {
     /// The name that the client asked for.
     pub server_name: String,
@@ -129,34 +129,22 @@ impl FailureLog {
         let message = self.message;
         let remote = remote.to_string();
         if *is_end {
-            tracing::debug!(
-                "remote-addr" = remote,
-                "server-name" = server_name.as_str(),
-                error = reason.as_str(),
-                "{message}"
-            );
+            tracing::debug!("remote-addr" = remote, "server-name" = server_name, error = reason, "{message}");
             return;
         }
         let Some(left_out) = self.room(Instant::now()) else { return };
         if left_out > 0 {
             tracing::warn!(lines = left_out, "{message}: lines about further connections were left out");
         }
-        match certificate {
-            Some(names) => tracing::warn!(
-                "remote-addr" = remote,
-                "server-name" = server_name.as_str(),
-                "ip-addresses" = names.ip_addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(","),
-                "dns-names" = names.dns_names.join(","),
-                error = reason.as_str(),
-                "{message}"
-            ),
-            None => tracing::warn!(
-                "remote-addr" = remote,
-                "server-name" = server_name.as_str(),
-                error = reason.as_str(),
-                "{message}"
-            ),
-        }
+        let addresses = |names: &CertificateNames| names.ip_addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>();
+        tracing::warn!(
+            "remote-addr" = remote,
+            "server-name" = server_name,
+            "ip-addresses" = certificate.as_ref().map(|names| addresses(names).join(",")),
+            "dns-names" = certificate.as_ref().map(|names| names.dns_names.join(",")),
+            error = reason,
+            "{message}"
+        );
     }
 
     /// Whether one more line may be written, and how many were left out before it.
