@@ -39,6 +39,11 @@ pub async fn run(backend: Backend, wanted: AutoCompaction) {
         AutoCompaction::Periodic(period) => Choice::Periodic(Periodic::new(period, interval, Instant::now())),
         AutoCompaction::Revision(kept) => Choice::Revision { kept, last: 0 },
     };
+    // The lines about a compaction have etcd's words and fields. A field that is `None` is left out.
+    let (mode, period, kept) = match wanted {
+        AutoCompaction::Periodic(period) => ("periodic", Some(duration_text(period)), None),
+        AutoCompaction::Revision(kept) => ("revision", None, Some(kept)),
+    };
     loop {
         choice.look(backend.reader().revision());
         tokio::time::sleep(interval).await;
@@ -46,73 +51,32 @@ pub async fn run(backend: Backend, wanted: AutoCompaction) {
             continue;
         }
         let Some(revision) = choice.choose(Instant::now(), backend.reader().revision()) else { continue };
-        let told = Told { wanted, revision };
-        told.starting();
+        tracing::info!(
+            revision,
+            "compact-period" = period,
+            "revision-compaction-retention" = kept,
+            "starting auto {mode} compaction"
+        );
         let started = Instant::now();
         let request = CompactionRequest { revision, physical: false };
         match backend.propose(Some(cluster_caller()), Operation::Compact(request)).await {
             Ok(_) | Err(CallError::Store(Error::Compacted)) => {
                 choice.done(revision, Instant::now());
-                told.completed(started.elapsed());
+                tracing::info!(
+                    revision,
+                    "compact-period" = period,
+                    "revision-compaction-retention" = kept,
+                    took = duration_text(started.elapsed()),
+                    "completed auto {mode} compaction"
+                );
             }
-            Err(error) => told.failed(interval, &error),
-        }
-    }
-}
-
-/// The lines about one compaction, with etcd's words and fields.
-struct Told {
-    wanted: AutoCompaction,
-    revision: i64,
-}
-
-impl Told {
-    fn starting(&self) {
-        let revision = self.revision;
-        match self.wanted {
-            AutoCompaction::Periodic(period) => {
-                tracing::info!(revision, "compact-period" = duration_text(period), "starting auto periodic compaction");
-            }
-            AutoCompaction::Revision(kept) => {
-                tracing::info!(revision, "revision-compaction-retention" = kept, "starting auto revision compaction");
-            }
-        }
-    }
-
-    fn completed(&self, took: Duration) {
-        let (revision, took) = (self.revision, duration_text(took));
-        match self.wanted {
-            AutoCompaction::Periodic(period) => tracing::info!(
+            Err(error) => tracing::warn!(
                 revision,
-                "compact-period" = duration_text(period),
-                took,
-                "completed auto periodic compaction"
-            ),
-            AutoCompaction::Revision(kept) => tracing::info!(
-                revision,
+                "compact-period" = period,
                 "revision-compaction-retention" = kept,
-                took,
-                "completed auto revision compaction"
-            ),
-        }
-    }
-
-    fn failed(&self, interval: Duration, error: &CallError) {
-        let (revision, retry_interval, error) = (self.revision, duration_text(interval), error.to_string());
-        match self.wanted {
-            AutoCompaction::Periodic(period) => tracing::warn!(
-                revision,
-                "compact-period" = duration_text(period),
-                "retry-interval" = retry_interval,
-                error,
-                "failed auto periodic compaction"
-            ),
-            AutoCompaction::Revision(kept) => tracing::warn!(
-                revision,
-                "revision-compaction-retention" = kept,
-                "retry-interval" = retry_interval,
-                error,
-                "failed auto revision compaction"
+                "retry-interval" = duration_text(interval),
+                error = error.to_string(),
+                "failed auto {mode} compaction"
             ),
         }
     }
