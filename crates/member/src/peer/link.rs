@@ -9,10 +9,10 @@
 use super::STREAM_PATH;
 use super::clock::{self, ClockWatch, Reading, Word};
 use super::dial::{DialError, Route, Upgraded, connect, dial_for, upgrade};
-use super::halves::{Reader, Writer, write_joined};
 use super::queue::{Queue, Queued, QueuedKind};
 use super::reminder::Reminder;
 use super::reverse::{DIRECT_PATIENCE, Offers};
+use super::writer::{Writer, write_joined};
 use crate::mailbox::Mailbox;
 use crate::membership::{DOUBLED, Removal};
 use crate::metrics::PeerCounters;
@@ -24,9 +24,11 @@ use quorate_node::addresses::Addresses;
 use quorate_node::api::Input;
 use quorate_proto::quoratepb::{PeerMessage, PeerProbe, peer_message};
 use quorate_text::{duration_text, urls::Address};
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -483,12 +485,12 @@ impl Link {
             Stream::Plain(Socket::Tcp(stream)) => {
                 let stream = Arc::new(stream);
                 self.open(Some(stream.clone()));
-                self.write_until_lost(Reader::Tcp(&stream), Writer::Tcp(&stream)).await
+                self.write_until_lost(stream.peek(&mut [0]), Writer::Tcp(&stream)).await
             }
             Stream::Plain(Socket::Unix(_)) | Stream::Tls(_) => {
                 self.open(None);
-                let (from, to) = tokio::io::split(stream);
-                self.write_until_lost(Reader::Half(from), Writer::Half(to)).await
+                let (mut from, to) = tokio::io::split(stream);
+                self.write_until_lost(from.read(&mut [0]), Writer::Half(to)).await
             }
         };
         {
@@ -508,7 +510,9 @@ impl Link {
         state.is_task_writing = false;
     }
 
-    async fn write_until_lost(&self, mut from: Reader<'_>, mut to: Writer<'_>) -> std::io::Error {
+    /// `heard` returns when anything arrives on the connection, its end included.
+    async fn write_until_lost(&self, heard: impl Future<Output = io::Result<usize>>, mut to: Writer<'_>) -> io::Error {
+        let mut heard = pin!(heard);
         // What came while there was no connection.
         self.queued.notify_one();
         loop {
@@ -519,7 +523,7 @@ impl Link {
                     }
                 }
                 // The other side never says anything here: whatever comes is the end.
-                error = from.end() => return error,
+                heard = &mut heard => return heard.err().unwrap_or(io::ErrorKind::UnexpectedEof.into()),
                 // Looking takes time where packets vanish, and a peer that is heard is there.
                 () = self.probe.notified() => {
                     if !self.is_heard()
@@ -532,7 +536,7 @@ impl Link {
     }
 
     /// Writes until the queue is empty.
-    async fn write_queued(&self, to: &mut Writer<'_>) -> std::io::Result<()> {
+    async fn write_queued(&self, to: &mut Writer<'_>) -> io::Result<()> {
         loop {
             let mut frames = {
                 let mut state = self.state.lock();
@@ -557,7 +561,6 @@ mod tests {
     use super::*;
     use crate::logging::{LogFormat, tests::lines};
     use quorate_proto::quoratepb::RaftMessage;
-    use tokio::io::AsyncReadExt;
 
     async fn connected() -> (TcpStream, TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listen");

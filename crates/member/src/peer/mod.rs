@@ -9,7 +9,6 @@ mod fetch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
-mod halves;
 mod link;
 mod questions;
 mod queue;
@@ -17,6 +16,7 @@ mod reminder;
 mod reverse;
 mod snapshot;
 mod transport;
+mod writer;
 
 #[cfg(test)]
 mod tests;

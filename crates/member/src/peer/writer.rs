@@ -1,4 +1,4 @@
-//! The two halves of a connection over which frames go one way only.
+//! The sending half of a connection over which frames go one way only.
 //!
 //! Owns how frames are joined into few writes. Knows no queue and no peer.
 
@@ -6,45 +6,11 @@ use super::queue::Queued;
 use bytes::BytesMut;
 use quorate_net::tls::Stream;
 use std::collections::VecDeque;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 
 /// Frames up to this length are joined into one write.
 const JOINED_BYTES_MAX: usize = 256 << 10;
-
-/// Waits for the end of a connection on which nothing is received.
-async fn end_of(stream: &TcpStream) -> std::io::Error {
-    let mut nothing = [0; 1];
-    loop {
-        if let Err(error) = stream.readable().await {
-            return error;
-        }
-        match stream.try_read(&mut nothing) {
-            Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {}
-            Err(error) => return error,
-            Ok(_) => return std::io::ErrorKind::UnexpectedEof.into(),
-        }
-    }
-}
-
-/// The receiving half of a connection on which nothing is received.
-pub(super) enum Reader<'a> {
-    Tcp(&'a TcpStream),
-    Half(ReadHalf<Stream>),
-}
-
-impl Reader<'_> {
-    /// Waits for the connection's end.
-    pub(super) async fn end(&mut self) -> std::io::Error {
-        match self {
-            Self::Tcp(stream) => end_of(stream).await,
-            Self::Half(stream) => match stream.read(&mut [0; 1]).await {
-                Err(error) => error,
-                Ok(_) => std::io::ErrorKind::UnexpectedEof.into(),
-            },
-        }
-    }
-}
 
 /// The sending half.
 pub(super) enum Writer<'a> {
@@ -106,6 +72,7 @@ mod tests {
     use super::super::queue::QueuedKind;
     use super::*;
     use bytes::Bytes;
+    use tokio::io::AsyncReadExt;
 
     #[test]
     fn joined_writes_keep_every_byte_in_order() {
