@@ -4,7 +4,7 @@ use super::frame::{FrameError, FrameReader};
 use super::link::{Incoming, Link};
 use super::questions::{Promotion, Questions};
 use super::snapshot::Compared;
-use super::transport::Transport;
+use super::transport::{Task, Transport};
 use super::{
     CLUSTER_HEADER, ETCD_CLUSTER_HEADER, FROM_HEADER, HEARD_HEADER, PROCESS_HEADER, PROTOCOL, REVERSE_PATH,
     RUNS_DIGEST, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
@@ -240,8 +240,8 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         }
     });
     match purpose {
-        Purpose::Messages => transport.replace_receiving(from, process, task.abort_handle()),
-        Purpose::Reverse => transport.replace_offer(from, task.abort_handle()),
+        Purpose::Messages => transport.replace_receiving(from, process, Task(task.abort_handle())),
+        Purpose::Reverse => transport.replace_offer(from, Task(task.abort_handle())),
         Purpose::Snapshot => {}
     }
     let mut response = text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new());

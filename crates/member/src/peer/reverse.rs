@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 /// How long a member may take to connect before the other way is tried as well.
@@ -35,33 +34,12 @@ const READY: u8 = 1;
 /// Where a peer's idle connection waits to be used.
 #[derive(Default)]
 pub(super) struct Offers {
-    waiting: Mutex<Waiting>,
+    /// Asks the holder of the newest connection for it.
+    request: Mutex<Option<oneshot::Sender<oneshot::Sender<Stream>>>>,
     arrived: Notify,
 }
 
-#[derive(Default)]
-struct Waiting {
-    /// What holds the newest connection; an older one ends.
-    holder: Option<AbortHandle>,
-    /// Asks the holder for it.
-    request: Option<oneshot::Sender<oneshot::Sender<Stream>>>,
-}
-
 impl Offers {
-    /// The peer is no member any more.
-    pub(super) fn close(&self) {
-        if let Some(holder) = self.waiting.lock().holder.take() {
-            holder.abort();
-        }
-    }
-
-    /// From here on `holder` has the peer's idle connection.
-    pub(super) fn replace_holder(&self, holder: AbortHandle) {
-        if let Some(older) = self.waiting.lock().holder.replace(holder) {
-            older.abort();
-        }
-    }
-
     /// Keeps a connection until somebody takes it or the peer closes it.
     pub(super) async fn hold(&self, mut stream: Stream, begun: &[u8], arrived: impl FnOnce()) {
         let is_ready = match begun {
@@ -72,7 +50,7 @@ impl Offers {
             return;
         }
         let (request, requested) = oneshot::channel();
-        self.waiting.lock().request = Some(request);
+        *self.request.lock() = Some(request);
         self.arrived.notify_one();
         arrived();
         tokio::select! {
@@ -86,7 +64,7 @@ impl Offers {
     /// The peer's idle connection, as soon as there is one.
     pub(super) async fn take(&self) -> Stream {
         loop {
-            let request = self.waiting.lock().request.take();
+            let request = self.request.lock().take();
             let Some(request) = request else {
                 self.arrived.notified().await;
                 continue;

@@ -60,27 +60,27 @@ const REMOTES_MAX: usize = 16;
 
 struct Peer {
     link: Arc<Link>,
-    sending: AbortHandle,
+    _sending: Task,
     /// What opens connections for a peer that opens none.
-    offering: AbortHandle,
+    _offering: Task,
+    /// What holds the newest idle connection that the peer opened for this member; an older one ends.
+    holding: Option<Task>,
     /// What reads the peer's connection to us; a newer connection replaces it.
     receiving: Option<Receiving>,
 }
 
 struct Receiving {
-    task: AbortHandle,
+    task: Task,
     /// The peer's process; 0: an older release does not tell.
     process: u64,
 }
 
-impl Drop for Peer {
+/// A task that ends when this is dropped: when its peer is removed, or a newer task replaces it.
+pub(super) struct Task(pub(super) AbortHandle);
+
+impl Drop for Task {
     fn drop(&mut self) {
-        self.sending.abort();
-        self.offering.abort();
-        self.link.offers().close();
-        if let Some(receiving) = &self.receiving {
-            receiving.task.abort();
-        }
+        self.0.abort();
     }
 }
 
@@ -175,9 +175,9 @@ impl Transport {
         tracing::info!("remote-peer-id" = format!("{id:x}"), "added remote peer");
         let link = Arc::new(Link::new(id, addresses, config.mailbox.clone(), config.metrics.peer(id)));
         let running = link.clone().run(self.route(id), config.dialer.clone(), config.removal.clone());
-        let sending = config.runtime.spawn(running).abort_handle();
-        let offering = config.runtime.spawn(reverse::offer(self.clone(), link.clone())).abort_handle();
-        Peer { link, sending, offering, receiving: None }
+        let _sending = Task(config.runtime.spawn(running).abort_handle());
+        let _offering = Task(config.runtime.spawn(reverse::offer(self.clone(), link.clone())).abort_handle());
+        Peer { link, _sending, _offering, holding: None, receiving: None }
     }
 
     /// A member of the cluster connects, and says where it is reached. Makes room for one that the table does not know yet;
@@ -288,22 +288,16 @@ impl Transport {
     }
 
     /// From here on `task` reads this member's messages; an older connection of it ends.
-    pub fn replace_receiving(&self, from: u64, process: u64, task: AbortHandle) {
-        match self.inner.peers.lock().by_id.get_mut(&from) {
-            Some(peer) => {
-                if let Some(older) = peer.receiving.replace(Receiving { task, process }) {
-                    older.task.abort();
-                }
-            }
-            None => task.abort(),
+    pub(super) fn replace_receiving(&self, from: u64, process: u64, task: Task) {
+        if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
+            peer.receiving = Some(Receiving { task, process });
         }
     }
 
     /// From here on `task` holds the idle connection that a member opened for this one; an older one ends.
-    pub(super) fn replace_offer(&self, from: u64, task: AbortHandle) {
-        match self.link(from) {
-            Some(link) => link.offers().replace_holder(task),
-            None => task.abort(),
+    pub(super) fn replace_offer(&self, from: u64, task: Task) {
+        if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
+            peer.holding = Some(task);
         }
     }
 
@@ -313,7 +307,7 @@ impl Transport {
         let peers = self.inner.peers.lock();
         let Some(peer) = peers.by_id.get(&from) else { return false };
         let is_other = |known: &Receiving| known.process != process && known.process != 0 && process != 0;
-        let is_there = |known: &&Receiving| !known.task.is_finished() && peer.link.was_heard_lately();
+        let is_there = |known: &&Receiving| !known.task.0.is_finished() && peer.link.was_heard_lately();
         peer.receiving.as_ref().filter(is_there).is_some_and(is_other)
     }
 
