@@ -13,10 +13,16 @@ struct State<T> {
     items: VecDeque<T>,
     senders: usize,
     has_receiver: bool,
-    is_reader_asleep: bool,
-    writers_asleep: usize,
 }
 
+impl<T> State<T> {
+    /// Whether the reader has to wait: there is no item, but one may come.
+    fn awaits_item(&mut self) -> bool {
+        self.items.is_empty() && self.senders > 0
+    }
+}
+
+/// parking_lot's condition variables know whether a thread sleeps: a notification without one costs no system call.
 struct Shared<T> {
     state: Mutex<State<T>>,
     not_empty: Condvar,
@@ -45,8 +51,7 @@ pub enum TakeError {
 
 /// A queue of at most `items_max` items.
 pub fn bounded<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
-    let state =
-        State { items: VecDeque::new(), senders: 1, has_receiver: true, is_reader_asleep: false, writers_asleep: 0 };
+    let state = State { items: VecDeque::new(), senders: 1, has_receiver: true };
     let shared =
         Arc::new(Shared { state: Mutex::new(state), not_empty: Condvar::new(), not_full: Condvar::new(), items_max });
     (Sender(shared.clone()), Receiver(shared))
@@ -56,11 +61,7 @@ impl<T> Sender<T> {
     /// Waits while the queue is full.
     pub fn send(&self, item: T) -> Result<(), SendError> {
         let mut state = self.0.state.lock();
-        while state.has_receiver && state.items.len() >= self.0.items_max {
-            state.writers_asleep += 1;
-            self.0.not_full.wait(&mut state);
-            state.writers_asleep -= 1;
-        }
+        self.0.not_full.wait_while(&mut state, |state| state.has_receiver && state.items.len() >= self.0.items_max);
         self.put(state, item)
     }
 
@@ -83,11 +84,8 @@ impl<T> Sender<T> {
             return Err(SendError);
         }
         state.items.push_back(item);
-        let wake = std::mem::take(&mut state.is_reader_asleep);
         drop(state);
-        if wake {
-            self.0.not_empty.notify_one();
-        }
+        self.0.not_empty.notify_one();
         Ok(())
     }
 }
@@ -124,12 +122,16 @@ impl<T> Drop for Receiver<T> {
 impl<T> Receiver<T> {
     /// Waits for an item.
     pub fn recv(&self) -> Result<T, TakeError> {
-        self.take(None)
+        let mut state = self.0.state.lock();
+        self.0.not_empty.wait_while(&mut state, State::awaits_item);
+        self.pop(&mut state)
     }
 
     /// Waits for an item until then.
     pub fn recv_until(&self, deadline: Instant) -> Result<T, TakeError> {
-        self.take(Some(deadline))
+        let mut state = self.0.state.lock();
+        self.0.not_empty.wait_while_until(&mut state, State::awaits_item, deadline);
+        self.pop(&mut state)
     }
 
     /// Takes an item that is there.
@@ -143,34 +145,10 @@ impl<T> Receiver<T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
 
-    fn take(&self, deadline: Option<Instant>) -> Result<T, TakeError> {
-        let mut state = self.0.state.lock();
-        loop {
-            match self.pop(&mut state) {
-                Err(TakeError::Empty) => {}
-                outcome => return outcome,
-            }
-            state.is_reader_asleep = true;
-            let timed_out = match deadline {
-                Some(deadline) => self.0.not_empty.wait_until(&mut state, deadline).timed_out(),
-                None => {
-                    self.0.not_empty.wait(&mut state);
-                    false
-                }
-            };
-            state.is_reader_asleep = false;
-            if timed_out {
-                return self.pop(&mut state);
-            }
-        }
-    }
-
     fn pop(&self, state: &mut State<T>) -> Result<T, TakeError> {
         match state.items.pop_front() {
             Some(item) => {
-                if state.writers_asleep > 0 {
-                    self.0.not_full.notify_one();
-                }
+                self.0.not_full.notify_one();
                 Ok(item)
             }
             None if state.senders == 0 => Err(TakeError::Ended),
