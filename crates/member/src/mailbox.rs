@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate_node::api::Input;
 use quorate_proto::quoratepb::{Command, PeerMessage};
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// Bytes of messages from peers that wait for the node, at the most.
 pub const PEER_BYTES_MAX: usize = 64 << 20;
@@ -119,22 +119,12 @@ impl Mailbox {
         if self.take_now(turn, true) {
             return;
         }
-        let timeout = tokio::time::sleep_until(deadline);
-        tokio::pin!(timeout);
-        loop {
-            tokio::select! {
-                biased;
-                () = self.wake.notified() => {
-                    if self.take_now(turn, true) {
-                        return;
-                    }
-                }
-                () = timeout.as_mut() => {
-                    self.take_now(turn, false);
-                    return;
-                }
+        while timeout_at(deadline, self.wake.notified()).await.is_ok() {
+            if self.take_now(turn, true) {
+                return;
             }
         }
+        self.take_now(turn, false);
     }
 
     /// Takes what is there; answers whether that was anything. If not, whoever posts next wakes the taker that
