@@ -100,19 +100,10 @@ pub struct Backend {
 }
 
 struct Inner {
-    reader: StoreReader,
-    identity: Identity,
-    limits: Limits,
-    mailbox: Arc<Mailbox>,
-    /// The way to the store's owner.
-    apply: Sender<ApplyTask>,
-    waiting: Arc<Waiting>,
+    parts: BackendParts,
     gathered: PerThread<Gathered>,
-    status: StatusBoard,
-    clock: Clock,
     cluster_clock: ClusterClock,
     call_ms: u64,
-    metrics: Arc<Metrics>,
 }
 
 /// Commands of calls that were polled in the same round of one of the clients' threads, on their way to the mailbox.
@@ -124,7 +115,7 @@ struct Gathered {
 
 /// A command whose outcome is awaited. Dropped without one, it is given up: its caller is gone, or its time is over.
 struct Awaited<'a> {
-    backend: &'a Inner,
+    backend: &'a BackendParts,
     id: u64,
     answer: oneshot::Receiver<Result<Reply, CallError>>,
     is_answered: bool,
@@ -147,6 +138,7 @@ pub struct BackendParts {
     pub identity: Identity,
     pub limits: Limits,
     pub mailbox: Arc<Mailbox>,
+    /// The way to the store's owner.
     pub apply: Sender<ApplyTask>,
     pub waiting: Arc<Waiting>,
     pub status: StatusBoard,
@@ -159,36 +151,10 @@ pub struct BackendParts {
 
 impl Backend {
     pub fn new(parts: BackendParts) -> Self {
-        let BackendParts {
-            reader,
-            identity,
-            limits,
-            mailbox,
-            apply,
-            waiting,
-            status,
-            clock,
-            election_timeout_ms,
-            metrics,
-            client_threads,
-        } = parts;
-        let call_ms = call_ms(election_timeout_ms);
-        Self {
-            inner: Arc::new(Inner {
-                reader,
-                identity,
-                limits,
-                mailbox,
-                apply,
-                waiting,
-                gathered: PerThread::new(client_threads),
-                status,
-                clock,
-                cluster_clock: ClusterClock::new(Instant::now(), cluster_clock::wall_ns()),
-                call_ms,
-                metrics,
-            }),
-        }
+        let gathered = PerThread::new(parts.client_threads);
+        let cluster_clock = ClusterClock::new(Instant::now(), cluster_clock::wall_ns());
+        let call_ms = call_ms(parts.election_timeout_ms);
+        Self { inner: Arc::new(Inner { parts, gathered, cluster_clock, call_ms }) }
     }
 
     /// Runs for ever on each of the clients' threads: carries gathered commands to the node, once per round. The task becomes
@@ -200,21 +166,21 @@ impl Backend {
             let gathered = self.inner.gathered.own();
             gathered.wake.notified().await;
             std::mem::swap(&mut *gathered.commands.lock(), &mut commands);
-            self.inner.mailbox.propose(commands.drain(..));
+            self.inner.parts.mailbox.propose(commands.drain(..));
         }
     }
 
     /// Runs for ever on each of the clients' threads: tells its callers what was answered.
     pub async fn run_delivery(self) {
-        self.inner.waiting.run_delivery().await;
+        self.inner.parts.waiting.run_delivery().await;
     }
 
     /// Runs for ever: tells callers whose time is up. All wait equally long, so nobody who comes meanwhile is late before the
     /// next look.
     pub async fn run_expiry(self) {
         loop {
-            let now_ms = self.inner.clock.now_ms();
-            let next_ms = self.inner.waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
+            let now_ms = self.inner.parts.clock.now_ms();
+            let next_ms = self.inner.parts.waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
             let pause_ms = (next_ms - now_ms).max(EXPIRY_INTERVAL_MS);
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         }
@@ -227,32 +193,36 @@ impl Backend {
 
     /// The store, for reading.
     pub fn reader(&self) -> &StoreReader {
-        &self.inner.reader
+        &self.inner.parts.reader
     }
     /// Who this member is.
     pub fn identity(&self) -> &Identity {
-        &self.inner.identity
+        &self.inner.parts.identity
     }
     /// The bounds.
     pub fn limits(&self) -> &Limits {
-        &self.inner.limits
+        &self.inner.parts.limits
     }
     /// The node's newest status.
     pub fn status(&self) -> NodeStatus {
-        self.inner.status.read()
+        self.inner.parts.status.read()
+    }
+    /// Whether this member is the leader, by the node's newest status.
+    pub fn is_leader(&self) -> bool {
+        self.status().leader == self.identity().member_id
     }
     /// The highest index known to be committed. The node tells its own at the end of a turn; what was applied before that
     /// was committed, too.
     pub fn commit_index(&self) -> u64 {
-        self.inner.reader.applied_index().max(self.status().commit)
+        self.reader().applied_index().max(self.status().commit)
     }
     /// Tells every change of [`Self::status`].
     pub fn subscribe_status(&self) -> watch::Receiver<NodeStatus> {
-        self.inner.status.subscribe()
+        self.inner.parts.status.subscribe()
     }
     /// Commands of this member that wait for their outcome.
     pub fn proposals_pending(&self) -> u64 {
-        self.inner.waiting.commands() as u64
+        self.inner.parts.waiting.commands() as u64
     }
     /// Replicates a command of this member's own and answers when this member applied it. `caller` is whom it is judged by: nobody
     /// for what members do among themselves.
@@ -285,7 +255,7 @@ impl Backend {
                 Err(error) => Err(error.clone()),
             };
             if matches!(outcome, Err(CallError::Refused(_) | CallError::TimedOut)) {
-                self.inner.metrics.counts.proposals_failed.increment();
+                self.inner.parts.metrics.counts.proposals_failed.increment();
             }
             outcome
         }
@@ -299,16 +269,16 @@ impl Backend {
         caller: Option<Caller>,
         operation: Operation,
     ) -> Result<Awaited<'_>, CallError> {
-        let inner = &*self.inner;
+        let parts = &self.inner.parts;
         let need = need(&operation);
         let mut command = Command { id: 0, operation: Some(operation), caller };
-        let (id, answer) = inner.waiting.enter_command(connection, need, command.encoded_len(), self.deadline_ms())?;
+        let (id, answer) = parts.waiting.enter_command(connection, need, command.encoded_len(), self.deadline_ms())?;
         command.id = id;
         if let Some(noted) = noted {
             noted.store(id, Ordering::Relaxed);
         }
-        let followed = inner.waiting.followed().follow(id);
-        let gathered = inner.gathered.own();
+        let followed = parts.waiting.followed().follow(id);
+        let gathered = self.inner.gathered.own();
         let is_first = {
             let mut commands = gathered.commands.lock();
             commands.push(command);
@@ -317,16 +287,16 @@ impl Backend {
         if is_first {
             gathered.wake.notify_one();
         }
-        Ok(Awaited { backend: inner, id, answer, is_answered: false, followed })
+        Ok(Awaited { backend: parts, id, answer, is_answered: false, followed })
     }
     /// Where the time of a command went whose call began at `started`.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
-        self.inner.waiting.timeline().stages(id, started)
+        self.inner.parts.waiting.timeline().stages(id, started)
     }
     /// Returns when a read of [`Self::reader`] is linearizable.
     pub async fn read_barrier(&self) -> Result<(), CallError> {
-        let inner = &*self.inner;
-        if inner.status.is_newest() {
+        let parts = &self.inner.parts;
+        if parts.status.is_newest() {
             return Ok(());
         }
         let _stage = spans::stage(spans::READ_BARRIER);
@@ -335,9 +305,9 @@ impl Backend {
             Err(error) => Err(error),
         };
         if let Err(error) = &confirmed {
-            inner.metrics.counts.read_indexes_failed.increment();
+            parts.metrics.counts.read_indexes_failed.increment();
             if *error == CallError::TimedOut {
-                inner.metrics.counts.slow_read_indexes.increment();
+                parts.metrics.counts.slow_read_indexes.increment();
                 tracing::warn!(
                     timeout = duration_text(self.call_timeout()),
                     "timed out waiting for read index response (local node might have slow network)"
@@ -347,41 +317,42 @@ impl Backend {
         confirmed
     }
     fn ask_to_read(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
-        let inner = &*self.inner;
-        let (ticket, answer) = inner.waiting.enter_read(self.deadline_ms())?;
+        let parts = &self.inner.parts;
+        let (ticket, answer) = parts.waiting.enter_read(self.deadline_ms())?;
         if let Some(ticket) = ticket {
-            inner.mailbox.post(Input::Read { ticket });
+            parts.mailbox.post(Input::Read { ticket });
         }
         Ok(answer)
     }
     /// What remains of a lease, ms, as this member knows it; `None`: no such lease.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
-        let (ticket, answer) = self.inner.waiting.enter_lease(self.deadline_ms())?;
-        self.inner.mailbox.post(Input::AskLease { ticket, id });
+        let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
+        self.inner.parts.mailbox.post(Input::AskLease { ticket, id });
         answer.await.map_err(|_| CallError::TimedOut)
     }
     /// The store as it is, to be read while it goes on.
     pub async fn moment(&self) -> Result<Moment, CallError> {
-        let (answer, moment) = oneshot::channel();
-        let busy = || CallError::Refused(Refusal::TooManyRequests);
-        self.inner.apply.try_send(ApplyTask::InTurn(StoreWork::Moment(answer))).map_err(|_| busy())?;
-        moment.await.map_err(|_| CallError::TimedOut)
+        self.ask_store(StoreWork::Moment).await
     }
     /// Gives back the space of everything that is dead here; returns when that is done.
     pub async fn defragment(&self) -> Result<(), CallError> {
-        let (answer, done) = oneshot::channel();
-        let busy = || CallError::Refused(Refusal::TooManyRequests);
-        self.inner.apply.try_send(ApplyTask::InTurn(StoreWork::Defragment(answer))).map_err(|_| busy())?;
-        done.await.map_err(|_| CallError::TimedOut)
+        self.ask_store(StoreWork::Defragment).await
+    }
+    /// Hands work to the apply thread, behind the entries that wait there, and returns its answer.
+    async fn ask_store<T>(&self, work: fn(oneshot::Sender<T>) -> StoreWork) -> Result<T, CallError> {
+        let (answer, answered) = oneshot::channel();
+        let busy = |_| CallError::Refused(Refusal::TooManyRequests);
+        self.inner.parts.apply.try_send(ApplyTask::InTurn(work(answer))).map_err(busy)?;
+        answered.await.map_err(|_| CallError::TimedOut)
     }
     /// Returns when everything that a compaction made unreachable is forgotten here (`physical`).
     pub async fn wait_compacted(&self, revision: i64) -> Result<(), CallError> {
         let deadline_ms = self.deadline_ms();
         let mut pause = COMPACTED_LOOK_MIN;
-        while self.inner.reader.compacted_revision() < revision {
+        while self.reader().compacted_revision() < revision {
             // A large compaction takes longer than other calls may. Only a damaged store may never finish it.
-            let is_damaged = self.inner.reader.is_quarantined() || self.inner.reader.corrupt_reason().is_some();
-            if is_damaged && self.inner.clock.now_ms() >= deadline_ms {
+            let is_damaged = self.reader().is_quarantined() || self.reader().corrupt_reason().is_some();
+            if is_damaged && self.inner.parts.clock.now_ms() >= deadline_ms {
                 return Err(CallError::TimedOut);
             }
             tokio::time::sleep(pause).await;
@@ -391,7 +362,7 @@ impl Backend {
     }
     /// Asks the leader (this member) to hand over to `to`.
     pub fn transfer_leader(&self, to: u64) {
-        self.inner.mailbox.post(Input::TransferLeader { to });
+        self.inner.parts.mailbox.post(Input::TransferLeader { to });
     }
     /// A new positive lease id.
     pub fn new_lease_id(&self) -> i64 {
@@ -404,6 +375,6 @@ impl Backend {
     }
 
     fn deadline_ms(&self) -> u64 {
-        self.inner.clock.now_ms() + self.inner.call_ms
+        self.inner.parts.clock.now_ms() + self.inner.call_ms
     }
 }

@@ -43,7 +43,7 @@ pub async fn run_downgrade_check(backend: Backend, transport: Transport, interva
     loop {
         sleep(interval).await;
         let target = backend.reader().downgrade_target();
-        if target.is_empty() || !is_leader(&backend) {
+        if target.is_empty() || !backend.is_leader() {
             continue;
         }
         let versions = member_versions(&backend, &transport).await.unwrap_or_default();
@@ -59,10 +59,6 @@ pub async fn run_downgrade_check(backend: Backend, transport: Transport, interva
     }
 }
 
-fn is_leader(backend: &Backend) -> bool {
-    backend.status().leader == backend.identity().member_id
-}
-
 /// The first leader names the version that the cluster speaks.
 async fn name_first(backend: &Backend) {
     let mut status = backend.subscribe_status();
@@ -72,7 +68,7 @@ async fn name_first(backend: &Backend) {
         }
         // The newest part of the log may name one: a leader that was killed learns only with its first entry what is committed.
         let is_unnamed = async || backend.read_barrier().await.is_ok() && backend.reader().cluster_version().is_empty();
-        if is_leader(backend) && is_unnamed().await {
+        if backend.is_leader() && is_unnamed().await {
             let set = ClusterVersionSet { version: version::STORAGE.to_owned() };
             if backend.propose(None, Operation::ClusterVersionSet(set)).await.is_ok() {
                 tracing::info!("cluster-version" = version::STORAGE, "set initial cluster version");
@@ -85,7 +81,7 @@ async fn name_first(backend: &Backend) {
 
 /// What the cluster's version is to become, by the leader's judgement.
 async fn wanted_version(backend: &Backend, transport: &Transport) -> Option<MinorVersion> {
-    if !is_leader(backend) {
+    if !backend.is_leader() {
         return None;
     }
     let cluster = MinorVersion::parse(&backend.reader().cluster_version())?;

@@ -47,7 +47,7 @@ pub async fn run(backend: Backend, wanted: AutoCompaction) {
     loop {
         choice.look(backend.reader().revision());
         tokio::time::sleep(interval).await;
-        if backend.status().leader != backend.identity().member_id {
+        if !backend.is_leader() {
             continue;
         }
         let Some(revision) = choice.choose(Instant::now(), backend.reader().revision()) else { continue };

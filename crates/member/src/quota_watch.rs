@@ -49,7 +49,7 @@ pub async fn run(backend: Backend, peers: Transport) {
 /// The alarms that this member may take back when its own store has room.
 fn over(backend: &Backend, peers: &Transport) -> Vec<AlarmMember> {
     let own_id = backend.identity().member_id;
-    let leads = backend.status().leader == own_id;
+    let leads = backend.is_leader();
     let mut alarms = backend.reader().own_alarms();
     alarms.retain(|alarm| {
         let is_mine = alarm.member_id == own_id || (leads && peers.active_since(alarm.member_id).is_none());

@@ -14,8 +14,7 @@ const NS_PER_S: i64 = 1_000_000_000;
 pub async fn run(backend: Backend) {
     loop {
         beat::next(INTERVAL).await;
-        let is_leader = backend.status().leader == backend.identity().member_id;
-        if !is_leader || backend.reader().revision() <= backend.reader().marked_revision() {
+        if !backend.is_leader() || backend.reader().revision() <= backend.reader().marked_revision() {
             continue;
         }
         let unix_s = backend.cluster_clock().now_ns(Instant::now()) / NS_PER_S;
