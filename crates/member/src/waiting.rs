@@ -134,8 +134,9 @@ struct Reads {
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<(oneshot::Sender<Option<u64>>, u64)>,
-    waiting: usize,
-    next_ticket: u64,
+    /// Reads in all groups.
+    grouped: usize,
+    last_ticket: u64,
 }
 
 /// An answer on its way to its caller.
@@ -183,7 +184,7 @@ impl Waiting {
             first_id,
             next_id: AtomicU64::new(first_id),
             commands: Mutex::default(),
-            reads: Mutex::new(Reads { next_ticket: 1, ..Reads::default() }),
+            reads: Mutex::default(),
             deliveries: PerThread::new(threads),
             followed: Arc::default(),
             timeline: Timeline::default(),
@@ -290,16 +291,13 @@ impl Waiting {
     pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
-        if reads.waiting >= READS_MAX {
-            return Err(CallError::Refused(Refusal::TooManyRequests));
-        }
-        reads.waiting += 1;
+        reads.ensure_room()?;
+        reads.grouped += 1;
         if let Some(ticket) = reads.open {
             reads.groups.get_mut(&ticket).expect("an open group is in the table").answers.push(answer);
             return Ok((None, receiver));
         }
-        let ticket = reads.next_ticket;
-        reads.next_ticket += 1;
+        let ticket = reads.new_ticket();
         reads.open = Some(ticket);
         reads.groups.insert(ticket, ReadGroup { answers: vec![answer], deadline_ms });
         Ok((Some(ticket), receiver))
@@ -329,24 +327,15 @@ impl Waiting {
     pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<Option<u64>>), CallError> {
         let (answer, receiver) = oneshot::channel();
         let mut reads = self.reads.lock();
-        if reads.waiting >= READS_MAX {
-            return Err(CallError::Refused(Refusal::TooManyRequests));
-        }
-        reads.waiting += 1;
-        let ticket = reads.next_ticket;
-        reads.next_ticket += 1;
+        reads.ensure_room()?;
+        let ticket = reads.new_ticket();
         reads.leases.insert(ticket, (answer, deadline_ms));
         Ok((ticket, receiver))
     }
 
     /// Answers a question about a lease.
     pub fn answer_lease(&self, ticket: u64, remaining_ms: Option<u64>) {
-        let found = {
-            let mut reads = self.reads.lock();
-            let found = reads.leases.remove(&ticket);
-            reads.waiting -= usize::from(found.is_some());
-            found
-        };
+        let found = self.reads.lock().leases.remove(&ticket);
         if let Some((sender, _)) = found {
             let _ = sender.send(remaining_ms);
         }
@@ -387,11 +376,8 @@ impl Waiting {
             for ticket in tickets {
                 reads.take_group(ticket, &mut late);
             }
-            let before = reads.leases.len();
             // A dropped sender tells its caller that time is up.
             reads.leases.retain(|_, (_, deadline_ms)| !is_late(*deadline_ms));
-            let gone = before - reads.leases.len();
-            reads.waiting -= gone;
         }
         for caller in late {
             let _ = caller.sender.send(Err(CallError::TimedOut));
@@ -411,20 +397,31 @@ impl Waiting {
         }
         let tickets: Vec<u64> = self.reads.lock().groups.keys().copied().collect();
         self.answer_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
-        let mut reads = self.reads.lock();
-        let gone = reads.leases.len();
-        reads.leases.clear();
-        reads.waiting -= gone;
+        self.reads.lock().leases.clear();
     }
 }
 
 impl Reads {
+    /// Reads and questions about leases together: they share one bound.
+    fn waiting(&self) -> usize {
+        self.grouped + self.leases.len()
+    }
+
+    fn ensure_room(&self) -> Result<(), CallError> {
+        if self.waiting() < READS_MAX { Ok(()) } else { Err(CallError::Refused(Refusal::TooManyRequests)) }
+    }
+
+    fn new_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
+
     fn take_group(&mut self, ticket: u64, into: &mut Vec<Awaiting<ReadAnswer>>) {
         if self.open == Some(ticket) {
             self.open = None;
         }
         if let Some(group) = self.groups.remove(&ticket) {
-            self.waiting -= group.answers.len();
+            self.grouped -= group.answers.len();
             into.extend(group.answers);
         }
     }

@@ -46,7 +46,7 @@ fn what_is_late_leaves_the_table() {
     assert_eq!(late_lease.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     assert_eq!(early.try_recv().err(), Some(oneshot::error::TryRecvError::Empty));
     assert_eq!(waiting.commands.lock().room.bytes.taken(), 10);
-    assert_eq!(waiting.reads.lock().waiting, 0);
+    assert_eq!(waiting.reads.lock().waiting(), 0);
     waiting.answer_commands([(id, reply(1))]);
     waiting.deliver(&mut Vec::new());
     assert!(early.try_recv().expect("answered").is_ok());
@@ -67,7 +67,7 @@ fn reads_share_a_ticket_until_the_node_takes_it() {
     waiting.deliver(&mut Vec::new());
     assert_eq!((first.try_recv(), second.try_recv()), (Ok(Ok(())), Ok(Ok(()))));
     assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-    assert_eq!(waiting.reads.lock().waiting, 1);
+    assert_eq!(waiting.reads.lock().waiting(), 1);
 }
 
 #[test]
