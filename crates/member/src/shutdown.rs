@@ -11,6 +11,11 @@ pub fn die(what: &str, error: &dyn Display) -> ! {
     std::process::exit(1)
 }
 
+/// The value of a step without which the process cannot go on. If the step failed, see [`die`].
+pub fn or_die<T>(result: Result<T, impl Display>, what: &str) -> T {
+    result.unwrap_or_else(|error| die(what, &error))
+}
+
 /// Why something failed, with all its causes; the operating system's in the words that Go programs use.
 pub fn reason(error: &anyhow::Error) -> String {
     let word = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {

@@ -14,7 +14,7 @@ use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
 use crate::metrics::Metrics;
 use crate::peer::Transport;
-use crate::shutdown::die;
+use crate::shutdown::{die, or_die};
 use crate::tasks::queue::{Receiver, TakeError};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, StoreWork};
@@ -154,10 +154,8 @@ impl ApplyThread {
         }
         self.await_checkpoint();
         // What is not to be trusted is not made durable: the next start finds what the alarm or the checksum says.
-        if !self.applier.is_quarantined()
-            && let Err(error) = self.applier.store.close()
-        {
-            die("cannot write the last checkpoint", &error);
+        if !self.applier.is_quarantined() {
+            or_die(self.applier.store.close(), "cannot write the last checkpoint");
         }
     }
 
@@ -253,11 +251,8 @@ impl ApplyThread {
             let changes_members = matches!(entry.payload, Payload::Members { .. });
             let before = changes_members.then(|| self.applier.store.reader().members());
             let started = Instant::now();
-            let mut outcome = match self.applier.apply(entry, &|id| self.waiting.is_local(id)) {
-                Ok(Some(outcome)) => outcome,
-                Ok(None) => break,
-                Err(error) => die("cannot apply an entry: this member stops", &error),
-            };
+            let applied = self.applier.apply(entry, &|id| self.waiting.is_local(id));
+            let Some(mut outcome) = or_die(applied, "cannot apply an entry: this member stops") else { break };
             self.entries_since_checkpoint += 1;
             let took = self.measure(index, &outcome, started);
             self.waiting.followed().applied(outcome.replies.iter().map(|(id, _)| *id), took);
@@ -349,21 +344,14 @@ impl ApplyThread {
     }
 
     fn checkpoint(&mut self) {
-        match self.applier.store.begin_checkpoint() {
-            Ok(writing) => self.checkpoints.begin(writing),
-            Err(error) => die("cannot write a checkpoint", &error),
-        }
+        self.checkpoints.begin(or_die(self.applier.store.begin_checkpoint(), "cannot write a checkpoint"));
         self.entries_since_checkpoint = 0;
     }
 
     fn end_checkpoint(&mut self, written: Result<u64, DiskError>) {
-        match self.applier.store.end_checkpoint(written) {
-            Ok(index) => {
-                tracing::info!("snapshot-index" = index, "saved snapshot to disk");
-                self.mailbox.post(Input::Checkpointed { index });
-            }
-            Err(error) => die("cannot write a checkpoint", &error),
-        }
+        let index = or_die(self.applier.store.end_checkpoint(written), "cannot write a checkpoint");
+        tracing::info!("snapshot-index" = index, "saved snapshot to disk");
+        self.mailbox.post(Input::Checkpointed { index });
     }
 
     fn await_checkpoint(&mut self) {
@@ -396,9 +384,7 @@ impl ApplyThread {
             "applying snapshot"
         );
         self.metrics.counts.snapshots_installing.set(1);
-        if let Err(error) = self.applier.store.install(received) {
-            die("cannot install the snapshot that arrived", &error);
-        }
+        or_die(self.applier.store.install(received), "cannot install the snapshot that arrived");
         self.metrics.counts.snapshots_installing.set(0);
         self.compaction = None;
         self.entries_since_checkpoint = 0;

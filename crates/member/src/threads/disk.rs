@@ -6,7 +6,7 @@
 
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
-use crate::shutdown::die;
+use crate::shutdown::or_die;
 use crate::tasks::queue::Receiver;
 use quorate_node::api::{Input, Persist};
 use quorate_node::wal::Wal;
@@ -60,9 +60,8 @@ pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, met
         if let Some(last) = batch.last() {
             let number = last.number;
             let started = Instant::now();
-            if let Err(error) = wal.append(&batch) {
-                die("cannot write the log: this member stops, since a failed write leaves nothing certain", &error);
-            }
+            let written = wal.append(&batch);
+            or_die(written, "cannot write the log: this member stops, since a failed write leaves nothing certain");
             let took = started.elapsed();
             metrics.wal_latest_microseconds.set(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
             if took > SYNC_EXPECTED_MAX {
@@ -77,20 +76,14 @@ pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, met
             counted_bytes = wal.written_bytes();
             mailbox.post(Input::Persisted { number });
         }
-        if let Some((from, bytes_max)) = hold
-            && let Err(error) = wal.hold(from, bytes_max)
-        {
-            die("cannot remove old parts of the log", &error);
+        if let Some((from, bytes_max)) = hold {
+            or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }
-        if let Some(up_to) = truncate
-            && let Err(error) = wal.truncate(up_to)
-        {
-            die("cannot remove old parts of the log", &error);
+        if let Some(up_to) = truncate {
+            or_die(wal.truncate(up_to), "cannot remove old parts of the log");
         }
         if is_stopping {
-            if let Err(error) = wal.mark_clean() {
-                die("cannot mark the log as cleanly ended", &error);
-            }
+            or_die(wal.mark_clean(), "cannot mark the log as cleanly ended");
             return;
         }
     }
