@@ -112,15 +112,13 @@ pub(super) fn settle(socket: &Socket) -> io::Result<()> {
 pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), DialError> {
     let mut result = Err(DialError::NoAddress);
     for address in addresses {
-        result = match timeout(CONNECT_TIMEOUT, connect_to(address)).await {
-            Ok(Ok(socket)) => {
+        match reach(address, connect_to(address)).await {
+            Ok(socket) => {
                 settle(&socket)?;
                 return Ok((socket, address));
             }
-            Ok(Err(error)) if is_refusal(&error, address) => Err(DialError::Refused),
-            Ok(Err(error)) => Err(error.into()),
-            Err(_) => Err(io::Error::from(io::ErrorKind::TimedOut).into()),
-        };
+            Err(error) => result = Err(error),
+        }
     }
     result
 }
@@ -137,11 +135,7 @@ pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Strea
         return open(std::slice::from_ref(address), dialer).await.map(|(stream, _)| stream);
     }
     let connecting = quorate_dns::connect_by_environment(&address.host, address.port);
-    let socket = match timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())? {
-        Ok(stream) => Socket::Tcp(stream),
-        Err(error) if is_refusal(&error, address) => return Err(DialError::Refused),
-        Err(error) => return Err(error.into()),
-    };
+    let socket = Socket::Tcp(reach(address, connecting).await?);
     settle(&socket)?;
     protect(socket, address, dialer).await
 }
@@ -161,13 +155,13 @@ async fn connect_to(address: &Address) -> io::Result<Socket> {
     quorate_dns::connect((address.host.as_str(), address.port)).await.map(Socket::Tcp)
 }
 
-/// Whether nobody listens: of a unix socket, the file may be gone with who did.
-fn is_refusal(error: &io::Error, address: &Address) -> bool {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => true,
-        io::ErrorKind::NotFound => address.is_unix(),
-        _ => false,
-    }
+/// Waits for a connection, and tells whether nobody listens: of a unix socket, the file may be gone with who did.
+async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result<S>>) -> Result<S, DialError> {
+    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?.map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => DialError::Refused,
+        io::ErrorKind::NotFound if address.is_unix() => DialError::Refused,
+        _ => error.into(),
+    })
 }
 
 /// The name in an address that a certificate must be valid for, and that a request is addressed to.
@@ -179,17 +173,8 @@ fn host_name(address: &Address) -> &str {
     file.split(':').next().filter(|name| !name.is_empty()).unwrap_or("localhost")
 }
 
-/// A connection that the peer upgraded for frames.
-pub(super) async fn dial(
-    addresses: &[Address],
-    path: &str,
-    route: &Route,
-    dialer: &TlsDialer,
-) -> Result<Stream, DialError> {
-    dial_for(addresses, path, "", route, dialer).await.map(|upgraded| upgraded.stream)
-}
-
 /// An upgraded connection on which the peer may speak first.
+#[derive(Debug)]
 pub(super) struct Upgraded {
     pub(super) stream: Stream,
     /// The answer's head.
@@ -198,8 +183,8 @@ pub(super) struct Upgraded {
     pub(super) begun: Vec<u8>,
 }
 
-/// As [`dial`]; `more`: further lines of the request's head, each with its end.
-pub(super) async fn dial_for(
+/// A connection that the peer upgraded for frames. `more`: further lines of the request's head, each with its end.
+pub(super) async fn dial(
     addresses: &[Address],
     path: &str,
     more: &str,
@@ -251,19 +236,16 @@ pub(super) async fn upgrade(
         };
         let text = String::from_utf8_lossy(&head[..end]);
         let status = text.lines().next().unwrap_or_default();
-        if status.starts_with("HTTP/1.1 101") {
-            return Ok((text.into_owned(), head[end + 4..].to_vec()));
+        let rest = &head[end + 4..];
+        match status.strip_prefix("HTTP/1.1 ").and_then(|code| code.get(..3)) {
+            Some("101") => Ok((text.into_owned(), rest.to_vec())),
+            Some("410") => Err(DialError::Removed),
+            Some("409") => Err(DialError::Doubled),
+            _ => Err(DialError::Rejected {
+                status: status.to_owned(),
+                body: String::from_utf8_lossy(rest).trim().to_owned(),
+            }),
         }
-        if status.starts_with("HTTP/1.1 410") {
-            return Err(DialError::Removed);
-        }
-        if status.starts_with("HTTP/1.1 409") {
-            return Err(DialError::Doubled);
-        }
-        Err(DialError::Rejected {
-            status: status.to_owned(),
-            body: String::from_utf8_lossy(&head[end + 4..]).trim().to_owned(),
-        })
     };
     let (head, begun) = timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| timed_out())??;
     Ok(Upgraded { stream, head, begun })

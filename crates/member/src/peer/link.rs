@@ -8,7 +8,7 @@
 
 use super::STREAM_PATH;
 use super::clock::{self, ClockWatch, Reading, Word};
-use super::dial::{DialError, Route, Upgraded, connect, dial_for, upgrade};
+use super::dial::{DialError, Route, Upgraded, connect, dial, upgrade};
 use super::queue::{Queue, Queued, QueuedKind};
 use super::reminder::Reminder;
 use super::reverse::{DIRECT_PATIENCE, Offers};
@@ -428,7 +428,7 @@ impl Link {
         }
     }
 
-    /// A connection that the peer upgraded: one to its addresses, or else one that it opened for this. `more`: see [`dial_for`].
+    /// A connection that the peer upgraded: one to its addresses, or else one that it opened for this. `more`: see [`dial()`].
     pub(super) async fn dial(
         &self,
         path: &str,
@@ -437,7 +437,7 @@ impl Link {
         dialer: &TlsDialer,
     ) -> Result<Upgraded, DialError> {
         let addresses = self.addresses();
-        let mut direct = pin!(dial_for(&addresses, path, more, route, dialer));
+        let mut direct = pin!(dial(&addresses, path, more, route, dialer));
         // Where packets vanish, the attempt takes long.
         let patience = async {
             sleep(DIRECT_PATIENCE).await;

@@ -115,7 +115,7 @@ pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
 /// Opens one connection and serves what comes over it. Returns with the first request, or when the peer closed it unused.
 async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError> {
     let (peer, dialer) = (link.peer(), &transport.config().dialer);
-    let mut stream = dial(&link.addresses(), REVERSE_PATH, &transport.route(peer), dialer).await?;
+    let mut stream = dial(&link.addresses(), REVERSE_PATH, "", &transport.route(peer), dialer).await?.stream;
     if dialer.is_revoked(&stream) {
         return Err(DialError::Handshake("the peer's certificate is revoked".to_owned()));
     }
