@@ -11,7 +11,7 @@ use super::{
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, IntoHeaderName, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming as Body;
@@ -96,10 +96,18 @@ pub(super) fn text(status: StatusCode, body: impl Into<Bytes>) -> Answer {
     response
 }
 
+pub(super) fn method_not_allowed() -> Answer {
+    text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+}
+
 pub(super) fn json(body: String) -> Answer {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
-    response.headers_mut().insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
-    response
+    with_header(text(StatusCode::OK, body), CONTENT_TYPE, "application/json")
+}
+
+/// Sets a header. `value` is made here, of visible ASCII characters.
+pub(super) fn with_header(mut answer: Answer, name: impl IntoHeaderName, value: &str) -> Answer {
+    answer.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
+    answer
 }
 
 pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Origin) -> Answer {
@@ -107,36 +115,26 @@ pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Orig
 }
 
 /// With the headers that say who answers.
-fn presented(mut answer: Answer, transport: &Transport) -> Answer {
-    let cluster_id = format!("{:x}", transport.config().cluster_id);
-    let cluster_id = http::HeaderValue::try_from(cluster_id).expect("hex digits");
-    answer.headers_mut().insert(ETCD_CLUSTER_HEADER, cluster_id);
-    answer.headers_mut().insert(VERSION_HEADER, http::HeaderValue::from_static(quorate_net::version::QUORATE));
-    answer
+fn presented(answer: Answer, transport: &Transport) -> Answer {
+    let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
+    with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
 fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> Answer {
     let reader = &transport.config().reader;
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/members") => {
-            let mut answer = json(members_json(reader));
             let heard: Vec<String> = transport.heard().iter().map(|id| format!("{id:x}")).collect();
-            let heard = http::HeaderValue::try_from(heard.join(",")).expect("hex digits and commas");
-            answer.headers_mut().insert(HEARD_HEADER, heard);
-            answer
+            with_header(json(members_json(reader)), HEARD_HEADER, &heard.join(","))
         }
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster_version())),
-        (_, "/members" | "/version") => text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n"),
+        (_, "/members" | "/version") => method_not_allowed(),
         (&Method::POST, STREAM_PATH) => upgrade(request, transport, origin, Purpose::Messages),
         (&Method::POST, SNAPSHOT_PATH) => upgrade(request, transport, origin, Purpose::Snapshot),
         (&Method::POST, REVERSE_PATH) => upgrade(request, transport, origin, Purpose::Reverse),
         // A member of etcd's is told why it is not heard.
         (&Method::POST, "/raft") => text(StatusCode::PRECONDITION_FAILED, "incompatible version\n"),
-        (_, "/raft") => {
-            let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-            answer.headers_mut().insert(ALLOW, http::HeaderValue::from_static("POST"));
-            answer
-        }
+        (_, "/raft") => with_header(method_not_allowed(), ALLOW, "POST"),
         // What etcd's members ask each other, and health checks ask both.
         (_, "/raft/probing") => {
             let now = Moment::of(SystemTime::now()).for_line();
@@ -244,13 +242,9 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         Purpose::Reverse => transport.replace_offer(from, Task(task.abort_handle())),
         Purpose::Snapshot => {}
     }
-    let mut response = text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new());
-    response.headers_mut().insert(CONNECTION, http::HeaderValue::from_static("Upgrade"));
-    response.headers_mut().insert(UPGRADE, http::HeaderValue::from_static(PROTOCOL));
-    for header in compared.headers() {
-        response.headers_mut().insert(*header, http::HeaderValue::from_static(RUNS_DIGEST));
-    }
-    response
+    let answer = with_header(text(StatusCode::SWITCHING_PROTOCOLS, Bytes::new()), CONNECTION, "Upgrade");
+    let answer = with_header(answer, UPGRADE, PROTOCOL);
+    compared.headers().iter().fold(answer, |answer, header| with_header(answer, *header, RUNS_DIGEST))
 }
 
 fn refused(reason: &str) -> Answer {

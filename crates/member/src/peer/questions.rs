@@ -2,10 +2,10 @@
 //!
 //! Quorate's members ask neither; tools may. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
-use super::accept::{Answer, json, members_json, text};
+use super::accept::{Answer, json, members_json, method_not_allowed, text, with_header};
 use super::{ETCD_CLUSTER_HEADER, Transport};
 use futures::future::BoxFuture;
-use http::header::{ALLOW, HeaderValue};
+use http::header::ALLOW;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming as Body;
@@ -44,9 +44,7 @@ impl Questions {
     pub(super) async fn answer(&self, request: Request<Body>, transport: &Transport) -> Answer {
         let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
         if request.method() != wanted {
-            let mut answer = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-            answer.headers_mut().insert(ALLOW, HeaderValue::from_str(wanted.as_str()).expect("a method's name"));
-            return answer;
+            return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
         let answer = match request.uri().path().strip_prefix(PROMOTION_FOLDER) {
             Some(id) => self.promote(id, &request, transport).await,
