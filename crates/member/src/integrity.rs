@@ -74,7 +74,7 @@ pub async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second:
             continue;
         }
         let started = Instant::now();
-        match pass(&reader, &metrics, Some(bytes_per_second)).await {
+        match pass(&reader, &metrics, bytes_per_second).await {
             Ok(bytes) => {
                 metrics.scrub.passes.increment();
                 tracing::debug!(bytes, took = quorate_text::duration_text(started.elapsed()), "all records are whole");
@@ -85,7 +85,7 @@ pub async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second:
 }
 
 /// One pass; answers how much it read. Reading the disk is not for the network thread.
-async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: Option<u64>) -> Result<u64, Error> {
+async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
     let mut scrub = reader.scrub();
     let mut total = 0;
     loop {
@@ -101,9 +101,7 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: Option<
         if has_ended {
             return Ok(total);
         }
-        if let Some(rate) = bytes_per_second {
-            tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / rate as f64)).await;
-        }
+        tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
     }
 }
 

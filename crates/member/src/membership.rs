@@ -12,14 +12,9 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 pub const DOUBLED: &str = "another process runs as this member";
 
 /// The notice that this member was removed; whoever learns of it first posts it.
+#[derive(Default)]
 pub struct Removal {
     posted: watch::Sender<bool>,
-}
-
-impl Default for Removal {
-    fn default() -> Self {
-        Self { posted: watch::Sender::new(false) }
-    }
 }
 
 impl Removal {
