@@ -4,7 +4,7 @@
 //! members' wall clocks show, slowly: a time to live is never off by more than [`SLEW`]. Owns no clock: times are arguments.
 
 use parking_lot::Mutex;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 /// The part of the time that passes by which this clock may run faster or slower: a tenth.
 const SLEW: i64 = 10;
@@ -34,7 +34,7 @@ fn nanoseconds(duration: Duration) -> i64 {
 
 /// This member's wall clock, ns since 1970.
 pub fn wall_ns() -> i64 {
-    nanoseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    quorate_text::since_1970_ns(SystemTime::now())
 }
 
 impl ClusterClock {

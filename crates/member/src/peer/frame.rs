@@ -45,13 +45,11 @@ pub(super) fn frame(payload: &[u8]) -> Bytes {
 
 /// A message with its header, encoded once.
 pub(super) fn frame_message(message: &impl prost::Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut framed = BytesMut::with_capacity(HEADER_BYTES + length);
-    framed.put_u32(u32::try_from(length).expect("messages are bounded far below 4 GiB"));
-    framed.put_u32(0);
+    let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.encoded_len());
+    framed.put_bytes(0, HEADER_BYTES);
     message.encode_raw(&mut framed);
-    let checksum = crc32c::crc32c(&framed[HEADER_BYTES..]);
-    framed[4..HEADER_BYTES].copy_from_slice(&checksum.to_be_bytes());
+    let (head, payload) = framed.split_at_mut(HEADER_BYTES);
+    head.copy_from_slice(&header(payload, crc32c::crc32c(payload)));
     framed.freeze()
 }
 

@@ -54,7 +54,7 @@ impl From<AuthError> for Status {
     }
 }
 
-const fn fixed(code: Code, text: &'static str) -> Status {
+pub(super) const fn fixed(code: Code, text: &'static str) -> Status {
     Status { code, message: std::borrow::Cow::Borrowed(text) }
 }
 

@@ -61,16 +61,10 @@ pub fn full_path<B>(request: &Request<B>) -> &str {
 /// Up to eight digits and a unit.
 fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (&unit, digits) = value.split_last()?;
-    if digits.is_empty() || digits.len() > 8 {
+    if digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    let mut amount = 0u64;
-    for digit in digits {
-        if !digit.is_ascii_digit() {
-            return None;
-        }
-        amount = amount * 10 + u64::from(digit - b'0');
-    }
+    let amount: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
     Some(match unit {
         b'H' => Duration::from_secs(amount * 3600),
         b'M' => Duration::from_secs(amount * 60),

@@ -3,10 +3,10 @@
 //! Invariants: what arrived takes room, not what was announced; who finds none is refused at once; a request that has some and
 //! does not become complete loses it after a while. The bound is that of [`Loads`].
 
+use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
 use crate::load::{Held, Loads, What};
 use crate::shares::Need;
-use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -20,12 +20,10 @@ pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 const SMALL_BYTES: usize = 1 << 10;
 
 /// Too much of other requests is arriving.
-pub const NO_ROOM: Status =
-    Status { code: Code::ResourceExhausted, message: Cow::Borrowed("etcdserver: too many requests") };
+pub const NO_ROOM: Status = TOO_MANY_REQUESTS;
 
 /// The rest of a request did not come.
-pub const TOO_SLOW: Status =
-    Status { code: Code::DeadlineExceeded, message: Cow::Borrowed("the rest of the request took too long") };
+pub const TOO_SLOW: Status = fixed(Code::DeadlineExceeded, "the rest of the request took too long");
 
 /// Where the requests of one connection take room.
 #[derive(Clone, Debug)]
