@@ -236,7 +236,7 @@ where
     if !terms.traffic.takes(version, terms.is_encrypted) {
         return Ok(());
     }
-    let stream = Rewound { first, stream, is_write_vectored: version == Version::Http1 };
+    let stream = Rewound { first, stream };
     // Each in a box, so that a connection that waits for long holds no more than its own part.
     match version {
         Version::Http2 => Box::pin(serve_http2(terms, stream, answer, shutdown)).await,
@@ -337,9 +337,6 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes
 struct Rewound<S> {
     first: Bytes,
     stream: S,
-    /// What h2 is told of the stream: for one that can write several pieces at once it makes a system call of its own for
-    /// each message of 256 bytes or more; else it joins those below 1 KiB with what else there is to send.
-    is_write_vectored: bool,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
@@ -372,7 +369,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Rewound<S> {
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.is_write_vectored && self.stream.is_write_vectored()
+        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

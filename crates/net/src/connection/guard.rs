@@ -351,6 +351,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     }
 }
 
+/// Has no vectored writes. For a stream that can write several pieces at once, h2 makes a system call of its own for each
+/// message of 256 bytes or more; else it joins those below 1 KiB with what else there is to send.
 impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let guard = self.get_mut();
@@ -360,29 +362,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         let written = ready!(Pin::new(&mut guard.stream).poll_write(cx, bytes))?;
         guard.wrote(&bytes[..written]);
         Poll::Ready(Ok(written))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let guard = self.get_mut();
-        if guard.is_over() {
-            return Poll::Ready(Ok(slices.iter().map(|slice| slice.len()).sum()));
-        }
-        let written = ready!(Pin::new(&mut guard.stream).poll_write_vectored(cx, slices))?;
-        let mut left = written;
-        for slice in slices {
-            let part = left.min(slice.len());
-            guard.wrote(&slice[..part]);
-            left -= part;
-        }
-        Poll::Ready(Ok(written))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -65,7 +65,7 @@ async fn heard(wire: &[u8], answers_whole: bool) -> (Vec<u8>, usize) {
     let (mut client, server) = duplex(1 << 10);
     client.shutdown().await.expect("memory fails nobody");
     // What hyper says of nonsense depends on how it is cut, so all of it is there at once.
-    let stream = Rewound { first: Bytes::copy_from_slice(wire), stream: server, is_write_vectored: true };
+    let stream = Rewound { first: Bytes::copy_from_slice(wire), stream: server };
     let count = Arc::new(AtomicUsize::new(0));
     let answer = |request: Request<Incoming>, _| async {
         let (parts, body) = request.into_parts();
@@ -132,7 +132,7 @@ async fn an_idle_connection_ends_with_the_server() {
         let (mut client, (server, _)) = (client.expect("a connection"), accepted.expect("a connection"));
         let (stop, stopping) = watch::channel(false);
         client.write_all(REQUESTS[3].repeat(requests).as_bytes()).await.expect("the server listens");
-        let stream = Rewound { first: Bytes::new(), stream: server, is_write_vectored: true };
+        let stream = Rewound { first: Bytes::new(), stream: server };
         let answerer: Answerer = Box::new(|request| Box::pin(ready(reflect(request))));
         let answer = |_: Request<Incoming>, _| ready(Response::new(ReplyBody::Empty));
         let serving = tokio::spawn(async move {
@@ -157,7 +157,7 @@ async fn a_request_may_come_in_pieces() {
         // With less than a head the connection ends with the server.
         for stops in [false, true].into_iter().take(1 + usize::from(cut >= head_bytes)) {
             let (mut client, server) = duplex(1 << 10);
-            let stream = Rewound { first: Bytes::new(), stream: server, is_write_vectored: true };
+            let stream = Rewound { first: Bytes::new(), stream: server };
             let count = Arc::new(AtomicUsize::new(0));
             let answer = |request: Request<Incoming>, _| async {
                 let (parts, body) = request.into_parts();
