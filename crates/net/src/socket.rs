@@ -135,6 +135,41 @@ impl Socket {
     }
 }
 
+/// Lets a type write as the stream in it. Each form of the type has an arm that names its stream, as in a `match`.
+macro_rules! forward_writes {
+    ($name:ident $(<$inner:ident>)?: $($form:pat => $stream:ident),*) => {
+        impl$(<$inner: AsyncWrite + Unpin>)? AsyncWrite for $name$(<$inner>)? {
+            #[inline]
+            fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+                match self.get_mut() { $($form => Pin::new($stream).poll_write(cx, bytes),)* }
+            }
+
+            #[inline]
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                slices: &[io::IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() { $($form => Pin::new($stream).poll_write_vectored(cx, slices),)* }
+            }
+
+            fn is_write_vectored(&self) -> bool {
+                match self { $($form => $stream.is_write_vectored(),)* }
+            }
+
+            #[inline]
+            fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() { $($form => Pin::new($stream).poll_flush(cx),)* }
+            }
+
+            fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+                match self.get_mut() { $($form => Pin::new($stream).poll_shutdown(cx),)* }
+            }
+        }
+    };
+}
+pub(crate) use forward_writes;
+
 /// Lets an enumeration of streams read and write as the stream in it.
 macro_rules! stream_of_variants {
     ($name:ident: $($variant:ident),*) => {
@@ -145,34 +180,7 @@ macro_rules! stream_of_variants {
             }
         }
 
-        impl AsyncWrite for $name {
-            #[inline]
-            fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-                match self.get_mut() { $(Self::$variant(stream) => Pin::new(stream).poll_write(cx, bytes),)* }
-            }
-
-            #[inline]
-            fn poll_write_vectored(
-                self: Pin<&mut Self>,
-                cx: &mut Context<'_>,
-                slices: &[io::IoSlice<'_>],
-            ) -> Poll<io::Result<usize>> {
-                match self.get_mut() { $(Self::$variant(stream) => Pin::new(stream).poll_write_vectored(cx, slices),)* }
-            }
-
-            fn is_write_vectored(&self) -> bool {
-                match self { $(Self::$variant(stream) => stream.is_write_vectored(),)* }
-            }
-
-            #[inline]
-            fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                match self.get_mut() { $(Self::$variant(stream) => Pin::new(stream).poll_flush(cx),)* }
-            }
-
-            fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-                match self.get_mut() { $(Self::$variant(stream) => Pin::new(stream).poll_shutdown(cx),)* }
-            }
-        }
+        $crate::socket::forward_writes!($name: $(Self::$variant(stream) => stream),*);
     };
 }
 pub(crate) use stream_of_variants;
