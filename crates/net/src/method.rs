@@ -1,10 +1,7 @@
-//! Every method of the client port: path, kind, and the shape of its request.
+//! Every method of the client port: path, kind, the shape of its request, and its routes in the JSON gateway.
 
 use crate::shares::Need;
-use quorate_proto::shape::{
-    ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST, ETCDSERVERPB_AUTHUSERADDREQUEST, ETCDSERVERPB_TXNREQUEST,
-    ETCDSERVERPB_WATCHREQUEST, FLAT, MessageShape, V3ELECTIONPB_PROCLAIMREQUEST, V3ELECTIONPB_RESIGNREQUEST,
-};
+use quorate_proto::shape::{self, MessageShape};
 
 /// Who sends how many messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +37,7 @@ pub enum JudgedBy {
 }
 
 macro_rules! methods {
-    ($($method:ident $service:literal $name:literal $kind:ident $judged_by:ident $shape:ident;)*) => {
+    ($($method:ident $service:literal $name:literal $kind:ident $judged_by:ident $shape:ident $(at $($route:literal)|+)?;)*) => {
         /// A method; named by its own name, with its service in front where two services share it.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Method { $($method,)* }
@@ -53,6 +50,14 @@ macro_rules! methods {
             pub fn find(path: &str) -> Option<Self> {
                 match path {
                     $(concat!("/", $service, "/", $name) => Some(Self::$method),)*
+                    _ => None,
+                }
+            }
+
+            /// The method of a route of the JSON gateway, which is a path without `/v3/`.
+            pub(crate) fn find_route(route: &str) -> Option<Self> {
+                match route {
+                    $($($($route)|+ => Some(Self::$method),)?)*
                     _ => None,
                 }
             }
@@ -84,63 +89,63 @@ macro_rules! methods {
 
             /// What its request nests.
             pub fn shape(self) -> &'static MessageShape {
-                match self { $(Self::$method => &$shape,)* }
+                match self { $(Self::$method => &shape::$shape,)* }
             }
         }
     };
 }
 
 methods! {
-    Range "etcdserverpb.KV" "Range" Unary Request FLAT;
-    Put "etcdserverpb.KV" "Put" Unary Request FLAT;
-    Txn "etcdserverpb.KV" "Txn" Unary Request ETCDSERVERPB_TXNREQUEST;
-    DeleteRange "etcdserverpb.KV" "DeleteRange" Unary Request FLAT;
-    Compact "etcdserverpb.KV" "Compact" Unary Request FLAT;
+    Range "etcdserverpb.KV" "Range" Unary Request FLAT at "kv/range";
+    Put "etcdserverpb.KV" "Put" Unary Request FLAT at "kv/put";
+    Txn "etcdserverpb.KV" "Txn" Unary Request ETCDSERVERPB_TXNREQUEST at "kv/txn";
+    DeleteRange "etcdserverpb.KV" "DeleteRange" Unary Request FLAT at "kv/deleterange";
+    Compact "etcdserverpb.KV" "Compact" Unary Request FLAT at "kv/compaction";
     RangeStream "etcdserverpb.KV" "RangeStream" ServerStream Request FLAT;
-    Watch "etcdserverpb.Watch" "Watch" BidiStream Request ETCDSERVERPB_WATCHREQUEST;
-    LeaseGrant "etcdserverpb.Lease" "LeaseGrant" Unary Request FLAT;
-    LeaseRevoke "etcdserverpb.Lease" "LeaseRevoke" Unary Request FLAT;
-    LeaseKeepAlive "etcdserverpb.Lease" "LeaseKeepAlive" BidiStream Request FLAT;
-    LeaseTimeToLive "etcdserverpb.Lease" "LeaseTimeToLive" Unary Request FLAT;
-    LeaseLeases "etcdserverpb.Lease" "LeaseLeases" Unary Request FLAT;
-    MemberAdd "etcdserverpb.Cluster" "MemberAdd" Unary Request FLAT;
-    MemberRemove "etcdserverpb.Cluster" "MemberRemove" Unary Method FLAT;
-    MemberUpdate "etcdserverpb.Cluster" "MemberUpdate" Unary Request FLAT;
-    MemberList "etcdserverpb.Cluster" "MemberList" Unary Method FLAT;
-    MemberPromote "etcdserverpb.Cluster" "MemberPromote" Unary Method FLAT;
-    Alarm "etcdserverpb.Maintenance" "Alarm" Unary Request FLAT;
-    Status "etcdserverpb.Maintenance" "Status" Unary Method FLAT;
-    Defragment "etcdserverpb.Maintenance" "Defragment" Unary Method FLAT;
-    Hash "etcdserverpb.Maintenance" "Hash" Unary Method FLAT;
-    HashKv "etcdserverpb.Maintenance" "HashKV" Unary Method FLAT;
-    Snapshot "etcdserverpb.Maintenance" "Snapshot" ServerStream Method FLAT;
-    MoveLeader "etcdserverpb.Maintenance" "MoveLeader" Unary Method FLAT;
-    Downgrade "etcdserverpb.Maintenance" "Downgrade" Unary Method FLAT;
+    Watch "etcdserverpb.Watch" "Watch" BidiStream Request ETCDSERVERPB_WATCHREQUEST at "watch";
+    LeaseGrant "etcdserverpb.Lease" "LeaseGrant" Unary Request FLAT at "lease/grant";
+    LeaseRevoke "etcdserverpb.Lease" "LeaseRevoke" Unary Request FLAT at "lease/revoke" | "kv/lease/revoke";
+    LeaseKeepAlive "etcdserverpb.Lease" "LeaseKeepAlive" BidiStream Request FLAT at "lease/keepalive";
+    LeaseTimeToLive "etcdserverpb.Lease" "LeaseTimeToLive" Unary Request FLAT at "lease/timetolive" | "kv/lease/timetolive";
+    LeaseLeases "etcdserverpb.Lease" "LeaseLeases" Unary Request FLAT at "lease/leases" | "kv/lease/leases";
+    MemberAdd "etcdserverpb.Cluster" "MemberAdd" Unary Request FLAT at "cluster/member/add";
+    MemberRemove "etcdserverpb.Cluster" "MemberRemove" Unary Method FLAT at "cluster/member/remove";
+    MemberUpdate "etcdserverpb.Cluster" "MemberUpdate" Unary Request FLAT at "cluster/member/update";
+    MemberList "etcdserverpb.Cluster" "MemberList" Unary Method FLAT at "cluster/member/list";
+    MemberPromote "etcdserverpb.Cluster" "MemberPromote" Unary Method FLAT at "cluster/member/promote";
+    Alarm "etcdserverpb.Maintenance" "Alarm" Unary Request FLAT at "maintenance/alarm";
+    Status "etcdserverpb.Maintenance" "Status" Unary Method FLAT at "maintenance/status";
+    Defragment "etcdserverpb.Maintenance" "Defragment" Unary Method FLAT at "maintenance/defragment";
+    Hash "etcdserverpb.Maintenance" "Hash" Unary Method FLAT at "maintenance/hash";
+    HashKv "etcdserverpb.Maintenance" "HashKV" Unary Method FLAT at "maintenance/hashkv";
+    Snapshot "etcdserverpb.Maintenance" "Snapshot" ServerStream Method FLAT at "maintenance/snapshot";
+    MoveLeader "etcdserverpb.Maintenance" "MoveLeader" Unary Method FLAT at "maintenance/transfer-leadership";
+    Downgrade "etcdserverpb.Maintenance" "Downgrade" Unary Method FLAT at "maintenance/downgrade";
     Backup "quoratepb.Maintenance" "Backup" Unary Method FLAT;
-    AuthEnable "etcdserverpb.Auth" "AuthEnable" Unary Request FLAT;
-    AuthDisable "etcdserverpb.Auth" "AuthDisable" Unary Request FLAT;
-    AuthStatus "etcdserverpb.Auth" "AuthStatus" Unary Request FLAT;
-    Authenticate "etcdserverpb.Auth" "Authenticate" Unary Nobody FLAT;
-    UserAdd "etcdserverpb.Auth" "UserAdd" Unary Request ETCDSERVERPB_AUTHUSERADDREQUEST;
-    UserGet "etcdserverpb.Auth" "UserGet" Unary Request FLAT;
-    UserList "etcdserverpb.Auth" "UserList" Unary Request FLAT;
-    UserDelete "etcdserverpb.Auth" "UserDelete" Unary Request FLAT;
-    UserChangePassword "etcdserverpb.Auth" "UserChangePassword" Unary Request FLAT;
-    UserGrantRole "etcdserverpb.Auth" "UserGrantRole" Unary Request FLAT;
-    UserRevokeRole "etcdserverpb.Auth" "UserRevokeRole" Unary Request FLAT;
-    RoleAdd "etcdserverpb.Auth" "RoleAdd" Unary Request FLAT;
-    RoleGet "etcdserverpb.Auth" "RoleGet" Unary Request FLAT;
-    RoleList "etcdserverpb.Auth" "RoleList" Unary Request FLAT;
-    RoleDelete "etcdserverpb.Auth" "RoleDelete" Unary Request FLAT;
-    RoleGrantPermission "etcdserverpb.Auth" "RoleGrantPermission" Unary Request ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST;
-    RoleRevokePermission "etcdserverpb.Auth" "RoleRevokePermission" Unary Request FLAT;
-    Lock "v3lockpb.Lock" "Lock" Unary Request FLAT;
-    Unlock "v3lockpb.Lock" "Unlock" Unary Request FLAT;
-    Campaign "v3electionpb.Election" "Campaign" Unary Request FLAT;
-    Proclaim "v3electionpb.Election" "Proclaim" Unary Request V3ELECTIONPB_PROCLAIMREQUEST;
-    Leader "v3electionpb.Election" "Leader" Unary Request FLAT;
-    Observe "v3electionpb.Election" "Observe" ServerStream Request FLAT;
-    Resign "v3electionpb.Election" "Resign" Unary Request V3ELECTIONPB_RESIGNREQUEST;
+    AuthEnable "etcdserverpb.Auth" "AuthEnable" Unary Request FLAT at "auth/enable";
+    AuthDisable "etcdserverpb.Auth" "AuthDisable" Unary Request FLAT at "auth/disable";
+    AuthStatus "etcdserverpb.Auth" "AuthStatus" Unary Request FLAT at "auth/status";
+    Authenticate "etcdserverpb.Auth" "Authenticate" Unary Nobody FLAT at "auth/authenticate";
+    UserAdd "etcdserverpb.Auth" "UserAdd" Unary Request ETCDSERVERPB_AUTHUSERADDREQUEST at "auth/user/add";
+    UserGet "etcdserverpb.Auth" "UserGet" Unary Request FLAT at "auth/user/get";
+    UserList "etcdserverpb.Auth" "UserList" Unary Request FLAT at "auth/user/list";
+    UserDelete "etcdserverpb.Auth" "UserDelete" Unary Request FLAT at "auth/user/delete";
+    UserChangePassword "etcdserverpb.Auth" "UserChangePassword" Unary Request FLAT at "auth/user/changepw";
+    UserGrantRole "etcdserverpb.Auth" "UserGrantRole" Unary Request FLAT at "auth/user/grant";
+    UserRevokeRole "etcdserverpb.Auth" "UserRevokeRole" Unary Request FLAT at "auth/user/revoke";
+    RoleAdd "etcdserverpb.Auth" "RoleAdd" Unary Request FLAT at "auth/role/add";
+    RoleGet "etcdserverpb.Auth" "RoleGet" Unary Request FLAT at "auth/role/get";
+    RoleList "etcdserverpb.Auth" "RoleList" Unary Request FLAT at "auth/role/list";
+    RoleDelete "etcdserverpb.Auth" "RoleDelete" Unary Request FLAT at "auth/role/delete";
+    RoleGrantPermission "etcdserverpb.Auth" "RoleGrantPermission" Unary Request ETCDSERVERPB_AUTHROLEGRANTPERMISSIONREQUEST at "auth/role/grant";
+    RoleRevokePermission "etcdserverpb.Auth" "RoleRevokePermission" Unary Request FLAT at "auth/role/revoke";
+    Lock "v3lockpb.Lock" "Lock" Unary Request FLAT at "lock/lock";
+    Unlock "v3lockpb.Lock" "Unlock" Unary Request FLAT at "lock/unlock";
+    Campaign "v3electionpb.Election" "Campaign" Unary Request FLAT at "election/campaign";
+    Proclaim "v3electionpb.Election" "Proclaim" Unary Request V3ELECTIONPB_PROCLAIMREQUEST at "election/proclaim";
+    Leader "v3electionpb.Election" "Leader" Unary Request FLAT at "election/leader";
+    Observe "v3electionpb.Election" "Observe" ServerStream Request FLAT at "election/observe";
+    Resign "v3electionpb.Election" "Resign" Unary Request V3ELECTIONPB_RESIGNREQUEST at "election/resign";
     HealthCheck "grpc.health.v1.Health" "Check" Unary Nobody FLAT;
     HealthList "grpc.health.v1.Health" "List" Unary Nobody FLAT;
     HealthWatch "grpc.health.v1.Health" "Watch" ServerStream Nobody FLAT;
