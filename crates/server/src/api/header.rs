@@ -1,45 +1,45 @@
-//! The header of every answer, and small answers written without an intermediate message.
+//! The header of every answer, and single fields for answers that are written without an intermediate message.
 
 use bytes::Bytes;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::{encode_varint, encoded_len_varint, message};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_proto::etcdserverpb::ResponseHeader;
 
-/// Tag of the header field, the first of every answer.
-const TAG_HEADER: u8 = 0x0a;
+/// Number of the header field, the first of every answer.
+const HEADER: u32 = 1;
 
-fn field_bytes(value: u64) -> usize {
-    if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
+/// Bytes that [`put_number`] appends.
+pub(super) fn number_bytes(value: i64) -> usize {
+    if value == 0 { 0 } else { 1 + encoded_len_varint(value as u64) }
 }
 
-fn put_field(out: &mut Vec<u8>, tag: u8, value: u64) {
+/// Appends a field that holds a number or a flag. Protobuf leaves zero out.
+pub(super) fn put_number(out: &mut Vec<u8>, tag: u8, value: i64) {
     if value != 0 {
         out.push(tag);
-        encode_varint(value, out);
+        encode_varint(value as u64, out);
     }
 }
 
-fn content_bytes(header: &ResponseHeader) -> usize {
-    field_bytes(header.cluster_id)
-        + field_bytes(header.member_id)
-        + field_bytes(header.revision as u64)
-        + field_bytes(header.raft_term)
+/// Bytes of a field that holds `length` bytes of a text or a message.
+pub(super) fn delimited_bytes(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
+}
+
+/// Begins a field that holds `length` bytes, which the caller appends.
+pub(super) fn begin_delimited(out: &mut Vec<u8>, tag: u8, length: usize) {
+    out.push(tag);
+    encode_varint(length as u64, out);
 }
 
 /// Bytes of the header as the first field of an answer.
 pub(crate) fn header_bytes(header: &ResponseHeader) -> usize {
-    // Four fields of at most eleven bytes: the length fits one byte.
-    2 + content_bytes(header)
+    message::encoded_len(HEADER, header)
 }
 
 /// Appends the header as the first field of an answer.
 pub(crate) fn put_header(out: &mut Vec<u8>, header: &ResponseHeader) {
-    out.push(TAG_HEADER);
-    out.push(content_bytes(header) as u8);
-    put_field(out, 0x08, header.cluster_id);
-    put_field(out, 0x10, header.member_id);
-    put_field(out, 0x18, header.revision as u64);
-    put_field(out, 0x20, header.raft_term);
+    message::encode(HEADER, header, out);
 }
 
 /// Begins an answer of `rest_bytes` behind its header: frame head and header are written, and there is room for the

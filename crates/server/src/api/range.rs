@@ -5,13 +5,14 @@
 //! stream with its failure.
 
 use crate::api::Reply;
-use crate::api::header::{begin_framed, header_bytes, put_header};
+use crate::api::header::{
+    begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
+};
 use crate::api::patience::Patience;
 use crate::api::turns::OwnTurns;
 use crate::api::untaken::guarded;
 use bytes::Bytes;
 use futures::StreamExt;
-use prost::encoding::{encode_varint, encoded_len_varint};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
@@ -120,18 +121,12 @@ struct Tail {
 
 impl Tail {
     fn bytes(self) -> usize {
-        let count = if self.count == 0 { 0 } else { 1 + encoded_len_varint(self.count as u64) };
-        count + if self.more { 2 } else { 0 }
+        number_bytes(self.more.into()) + number_bytes(self.count)
     }
 
     fn put(self, out: &mut Vec<u8>) {
-        if self.more {
-            out.extend_from_slice(&[0x18, 1]);
-        }
-        if self.count != 0 {
-            out.push(0x20);
-            encode_varint(self.count as u64, out);
-        }
+        put_number(out, 0x18, self.more.into());
+        put_number(out, 0x20, self.count);
     }
 }
 
@@ -266,11 +261,10 @@ fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, turns
         let more = records.bytes > 0;
         let (header_bytes, tail_bytes) = if more { (0, 0) } else { (header_bytes(&header), tail.bytes()) };
         let response_bytes = header_bytes + fields.len() + tail_bytes;
-        let message_bytes = 1 + encoded_len_varint(response_bytes as u64) + response_bytes;
+        let message_bytes = delimited_bytes(response_bytes);
         let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + message_bytes);
         put_frame_head(&mut out, message_bytes);
-        out.push(TAG_RANGE_RESPONSE);
-        encode_varint(response_bytes as u64, &mut out);
+        begin_delimited(&mut out, TAG_RANGE_RESPONSE, response_bytes);
         if !more {
             put_header(&mut out, &header);
         }

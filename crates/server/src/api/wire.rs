@@ -1,8 +1,7 @@
 //! `WatchResponse` written by hand: its events are encoded already.
 
-use crate::api::header::{header_bytes, put_header};
+use crate::api::header::{begin_delimited, delimited_bytes, header_bytes, number_bytes, put_header, put_number};
 use bytes::Bytes;
-use prost::encoding::{encode_varint, encoded_len_varint};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_proto::etcdserverpb::ResponseHeader;
 
@@ -26,12 +25,8 @@ pub(super) struct Fields<'a> {
     pub(super) fragment: bool,
 }
 
-fn int_bytes(value: i64) -> usize {
-    if value == 0 { 0 } else { 1 + encoded_len_varint(value as u64) }
-}
-
 fn event_bytes(event: &Bytes) -> usize {
-    1 + encoded_len_varint(event.len() as u64) + event.len()
+    delimited_bytes(event.len())
 }
 
 impl<'a> Fields<'a> {
@@ -41,18 +36,10 @@ impl<'a> Fields<'a> {
     }
 
     fn bytes(&self) -> usize {
-        let flag = |set: bool| if set { 2 } else { 0 };
-        let reason = match self.reason.len() {
-            0 => 0,
-            bytes => 1 + encoded_len_varint(bytes as u64) + bytes,
-        };
-        header_bytes(self.header)
-            + int_bytes(self.watch_id)
-            + flag(self.created)
-            + flag(self.canceled)
-            + int_bytes(self.compact_revision)
-            + reason
-            + flag(self.fragment)
+        let numbers =
+            [self.watch_id, self.created.into(), self.canceled.into(), self.compact_revision, self.fragment.into()];
+        let reason = if self.reason.is_empty() { 0 } else { delimited_bytes(self.reason.len()) };
+        header_bytes(self.header) + numbers.into_iter().map(number_bytes).sum::<usize>() + reason
     }
 
     /// How many of `events` one part of a split response takes: as many as stay below `bytes_max`, one at least. All of
@@ -75,31 +62,17 @@ pub(super) fn put_response(out: &mut Vec<u8>, fields: &Fields<'_>, events: &[Byt
     out.reserve(FRAME_HEAD_BYTES + length);
     put_frame_head(out, length);
     put_header(out, fields.header);
-    if fields.watch_id != 0 {
-        out.push(TAG_WATCH_ID);
-        encode_varint(fields.watch_id as u64, out);
-    }
-    if fields.created {
-        out.extend_from_slice(&[TAG_CREATED, 1]);
-    }
-    if fields.canceled {
-        out.extend_from_slice(&[TAG_CANCELED, 1]);
-    }
-    if fields.compact_revision != 0 {
-        out.push(TAG_COMPACT_REVISION);
-        encode_varint(fields.compact_revision as u64, out);
-    }
+    put_number(out, TAG_WATCH_ID, fields.watch_id);
+    put_number(out, TAG_CREATED, fields.created.into());
+    put_number(out, TAG_CANCELED, fields.canceled.into());
+    put_number(out, TAG_COMPACT_REVISION, fields.compact_revision);
     if !fields.reason.is_empty() {
-        out.push(TAG_REASON);
-        encode_varint(fields.reason.len() as u64, out);
+        begin_delimited(out, TAG_REASON, fields.reason.len());
         out.extend_from_slice(fields.reason.as_bytes());
     }
-    if fields.fragment {
-        out.extend_from_slice(&[TAG_FRAGMENT, 1]);
-    }
+    put_number(out, TAG_FRAGMENT, fields.fragment.into());
     for event in events {
-        out.push(TAG_EVENTS);
-        encode_varint(event.len() as u64, out);
+        begin_delimited(out, TAG_EVENTS, event.len());
         out.extend_from_slice(event);
     }
 }
