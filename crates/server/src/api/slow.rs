@@ -7,7 +7,7 @@ use crate::api::record::CallRecord;
 use bytes::Bytes;
 use quorate_member::logging;
 use quorate_member::timeline::Stages;
-use quorate_net::grpc::request::decode;
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, decode};
 use quorate_net::grpc::status::Status;
 use quorate_net::method::{Kind, Method};
 use quorate_proto::Message;
@@ -27,8 +27,6 @@ use tracing::level_filters::LevelFilter;
 const CONTENT_BYTES_MAX: usize = 2048;
 /// Bytes of a key that are told.
 const KEY_BYTES_MAX: usize = 256;
-/// Bytes of a framed message before its own.
-const FRAME_HEAD_BYTES: usize = 5;
 /// As etcd logs what it does not count.
 const NOT_COUNTED: i64 = -1;
 
@@ -61,9 +59,9 @@ pub(super) fn tell_if_slow(
     }
 }
 
-/// Whether a method's calls have such a line.
+/// Whether a method's calls have such a line. Calls that wait for others take as long as their callers want.
 pub(super) fn is_told(method: Method) -> bool {
-    method.kind() == Kind::Unary && !waits(method)
+    method.kind() == Kind::Unary && !method.waits_for_others()
 }
 
 /// Tells of a range that was slow to find.
@@ -97,11 +95,6 @@ pub(super) fn tell_if_slow_range(
     );
 }
 
-/// Calls that take as long as their callers want.
-fn waits(method: Method) -> bool {
-    matches!(method, Method::Lock | Method::Campaign)
-}
-
 #[cold]
 fn tell(
     surface: &ClientSurface,
@@ -133,7 +126,7 @@ fn tell(
                 "start time" = logging::moment_text(SystemTime::now() - took),
                 "time spent" = duration_text(took),
                 remote,
-                "response type" = format!("/{}/{}", method.service(), method.name()),
+                "response type" = method.path(),
                 "request count" = description.count,
                 "request size" = request.len() as i64,
                 "response count" = response_count,

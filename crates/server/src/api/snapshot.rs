@@ -8,7 +8,8 @@ use super::{Call, ClientSurface, Reply};
 use bytes::Bytes;
 use quorate_backend::export::Export;
 use quorate_net::grpc::body::Chunk;
-use quorate_net::grpc::request::FRAME_HEAD_BYTES;
+use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
+use quorate_net::grpc::request::put_frame_head;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::version;
 use quorate_proto::Message;
@@ -55,7 +56,7 @@ pub(super) async fn snapshot(call: &Call, bytes: Bytes) -> Result<Reply, Status>
     // A single one is always made.
     let memory_kib = memory_kib.min(MEMORY_KIB_MAX as u32);
     let Ok(permit) = surface.snapshots.clone().try_acquire_many_owned(memory_kib) else {
-        return Err(Status::new(Code::ResourceExhausted, "etcdserver: too many requests"));
+        return Err(TOO_MANY_REQUESTS);
     };
     let moment = surface.backend.moment().await?;
     let revision = moment.checkpoint().revision;
@@ -157,17 +158,14 @@ fn encode(piece: &[u8], remaining_bytes: u64, version: &str) -> Chunk {
     let (mut messages, mut left) = (0, piece.len());
     for blob in piece.chunks(BLOB_BYTES) {
         left -= blob.len();
-        let head = out.len();
-        out.resize(head + FRAME_HEAD_BYTES, 0);
         let response = SnapshotResponse {
             header: None,
             remaining_bytes: remaining_bytes + left as u64,
             blob: Bytes::copy_from_slice(blob),
             version: version.to_owned(),
         };
+        put_frame_head(&mut out, response.encoded_len());
         response.encode(&mut out).expect("a vector has room");
-        let length = (out.len() - head - FRAME_HEAD_BYTES) as u32;
-        out[head + 1..head + FRAME_HEAD_BYTES].copy_from_slice(&length.to_be_bytes());
         messages += 1;
     }
     Chunk { bytes: out.into(), messages }

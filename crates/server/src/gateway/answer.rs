@@ -12,7 +12,7 @@ use http_body_util::Full;
 use quorate_net::grpc::body::{ChunkStream, ReplyBody};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::head::CallHead;
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed_bytes};
 use quorate_net::grpc::room::Room;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::json::{Malformed, Printer, print, status_text};
@@ -59,8 +59,7 @@ where
             return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
         }
         let metadata = metadata::of_headers(&parts.headers)?;
-        let full_name = format!("/{}/{}", method.service(), method.name());
-        let (input, output) = descriptor::method(&full_name).expect("every route's method has its messages");
+        let (input, output) = descriptor::method(method.path()).expect("every route's method has its messages");
         let timeout = CallHead::read(&metadata)?.timeout;
         let exchange = Exchange { surface, connection, method, metadata, output, stopping, started, timeout };
         let room = Room::new(&surface.loads, connection);
@@ -125,10 +124,7 @@ impl Exchange<'_> {
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
         };
-        let mut framed = Vec::with_capacity(FRAME_HEAD_BYTES + message.len());
-        put_frame_head(&mut framed, message.len());
-        framed.extend_from_slice(&message);
-        Ok(framed.into())
+        Ok(framed_bytes(&message))
     }
 
     /// A call whose time is over is not made.

@@ -7,7 +7,7 @@ use super::decode;
 use super::scan::{Scanner, Step};
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body, Frame};
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
+use quorate_net::grpc::request::{framed_bytes, put_frame_head};
 use quorate_net::grpc::room::{ARRIVAL_TIMEOUT, Arriving, NO_ROOM, Room, TOO_SLOW};
 use quorate_net::grpc::status::Status;
 use quorate_proto::descriptor::MessageDescriptor;
@@ -202,20 +202,17 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Messages<B> {
         let Some(values) = &mut self.values else {
             return Poll::Ready(None);
         };
-        let mut framed = Vec::new();
         match ready!(values.poll_value(cx)) {
             Taken::Value(json) => {
                 if let Ok(message) = decode::decode(&json, self.message) {
-                    framed.reserve(FRAME_HEAD_BYTES + message.len());
-                    put_frame_head(&mut framed, message.len());
-                    framed.extend_from_slice(&message);
-                    return Poll::Ready(Some(Ok(Frame::data(framed.into()))));
+                    return Poll::Ready(Some(Ok(Frame::data(framed_bytes(&message)))));
                 }
                 self.values = None;
                 Poll::Ready(None)
             }
             Taken::TooLong(length) => {
                 // The head alone: who reads it refuses the message by its length.
+                let mut framed = Vec::new();
                 put_frame_head(&mut framed, length.min(u32::MAX as usize));
                 self.values = None;
                 Poll::Ready(Some(Ok(Frame::data(framed.into()))))
