@@ -1,7 +1,7 @@
 //! The election service: the leader is the oldest key of a queue, its word that key's value.
 
 use crate::api::client::Client;
-use crate::api::ending::{Ending, UntilEnding};
+use crate::api::ending::Ending;
 use crate::api::queue::{CallPlace, commit, session, untyped};
 use crate::api::{Call, Reply};
 use bytes::Bytes;
@@ -122,5 +122,5 @@ pub(super) async fn observe(call: &Call, bytes: Bytes) -> Result<Reply, Status> 
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
         Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, observer)))
     });
-    Ok(Reply::Stream(Box::pin(UntilEnding { stream: stream.boxed(), ending })))
+    Ok(ending.limit(stream.boxed()))
 }

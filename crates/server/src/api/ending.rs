@@ -1,15 +1,16 @@
 //! What ends an answer that has no end of its own: the server stops, or a leader that the caller insists on is gone.
 
-use crate::api::{Call, ClientSurface};
-use futures::Stream;
-use quorate_net::grpc::body::{Chunk, ChunkStream};
+use crate::api::{Call, ClientSurface, Reply};
+use futures::stream::poll_fn;
+use quorate_net::grpc::body::ChunkStream;
 use quorate_net::grpc::failure::{NO_LEADER, STOPPED};
 use quorate_net::grpc::status::Status;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Interval, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 /// Looks, an election timeout apart, that must find no leader before a caller is told (as in etcd).
 const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
@@ -28,19 +29,20 @@ pub(super) async fn stopped(mut stopping: watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stop| *stop).await;
 }
 
+/// Ticks a period apart, for the first time one period from now. A late tick delays the next one.
+pub(super) fn every(period: Duration) -> Interval {
+    let mut ticks = interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
 impl Ending {
     /// Of a call.
     pub(super) fn new(call: &Call) -> Self {
-        let leader_looks = call.require_leader.then(|| {
-            let period = call.surface.election_timeout;
-            let mut looks = interval_at(tokio::time::Instant::now() + period, period);
-            looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            looks
-        });
         Self {
             surface: call.surface.clone(),
             stopped: Box::pin(stopped(call.stopping.clone())),
-            leader_looks,
+            leader_looks: call.require_leader.then(|| every(call.surface.election_timeout)),
             looks_without_leader: 0,
         }
     }
@@ -61,21 +63,12 @@ impl Ending {
         }
         Poll::Pending
     }
-}
 
-/// An answer that ends when it must.
-pub(super) struct UntilEnding {
-    pub(super) stream: ChunkStream,
-    pub(super) ending: Ending,
-}
-
-impl Stream for UntilEnding {
-    type Item = Result<Chunk, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Poll::Ready(status) = self.ending.poll(cx) {
-            return Poll::Ready(Some(Err(status)));
-        }
-        self.stream.as_mut().poll_next(cx)
+    /// An answer that ends when it must.
+    pub(super) fn limit(mut self, mut stream: ChunkStream) -> Reply {
+        Reply::Stream(Box::pin(poll_fn(move |cx| match self.poll(cx) {
+            Poll::Ready(status) => Poll::Ready(Some(Err(status))),
+            Poll::Pending => stream.as_mut().poll_next(cx),
+        })))
     }
 }

@@ -3,7 +3,7 @@
 //! Its two messages are small enough to be written by hand: a request names a service in field 1, an answer has a status
 //! in field 1. etcd answers for the server as a whole, the service of an empty name.
 
-use crate::api::ending::{Ending, UntilEnding};
+use crate::api::ending::Ending;
 use crate::api::{Call, Reply};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -48,7 +48,7 @@ pub(super) fn watch(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let status = if asks_for_all(bytes)? { SERVING } else { SERVICE_UNKNOWN };
     let first = Chunk { bytes: Bytes::from_static(status), messages: 1 };
     let stream = futures::stream::once(std::future::ready(Ok(first))).chain(futures::stream::pending());
-    Ok(Reply::Stream(Box::pin(UntilEnding { stream: stream.boxed(), ending: Ending::new(call) })))
+    Ok(Ending::new(call).limit(stream.boxed()))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The lease service.
 
 use crate::api::client::Client;
-use crate::api::ending::{Ending, UntilEnding};
+use crate::api::ending::Ending;
 use crate::api::kv::{done, unexpected};
 use crate::api::{Call, Reply};
 use bytes::Bytes;
@@ -88,7 +88,7 @@ where
 {
     let ending = Ending::new(&call);
     let renewals = Renewals { call: Arc::new(call), reader, under_way: FuturesOrdered::new(), end: None };
-    Reply::Stream(Box::pin(UntilEnding { stream: Box::pin(renewals), ending }))
+    ending.limit(Box::pin(renewals))
 }
 
 /// The renewals of one call. A renewal waits for the log as every command does, and a client may hold tens of thousands of

@@ -4,6 +4,7 @@
 //! replaced and deleted them, and their space would be lost for as long as the client likes. Owns the giving up of such answers.
 //! Invariant: an answer that costs nobody anything waits for ever.
 
+use crate::api::ending::every;
 use futures::Stream;
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
@@ -14,7 +15,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use tokio::time::{MissedTickBehavior, interval};
 
 /// How long a client may take nothing of an answer that keeps deleted files.
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -50,9 +50,7 @@ fn guarded_for(answer: ChunkStream, is_costly: impl Fn() -> bool + Send + 'stati
 }
 
 async fn watch(untaken: Weak<Untaken>, is_costly: impl Fn() -> bool + Send + 'static, stall_max: Duration) {
-    let mut looks = interval(stall_max);
-    looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    looks.tick().await;
+    let mut looks = every(stall_max);
     let mut taken_before = 0;
     loop {
         looks.tick().await;

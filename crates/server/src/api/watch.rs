@@ -4,7 +4,7 @@
 //! chunk. While the connection is slow nothing is asked of the hub, whose queue is bounded.
 
 use crate::api::client::Client;
-use crate::api::ending::Ending;
+use crate::api::ending::{Ending, every};
 use crate::api::wire::{Fields, put_response};
 use crate::api::{Call, ClientSurface, Reply};
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Instant;
 use tokio::task::yield_now;
-use tokio::time::{Interval, MissedTickBehavior, interval_at};
+use tokio::time::Interval;
 
 /// Bytes of events that wait in the hub for a slow client.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
@@ -279,10 +279,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                     self.fragmented.remove(&watch_id);
                 }
                 if request.progress_notify && self.progress.is_none() {
-                    let period = self.surface.backend.limits().progress_interval;
-                    let mut progress = interval_at(tokio::time::Instant::now() + period, period);
-                    progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
-                    self.progress = Some(progress);
+                    self.progress = Some(every(self.surface.backend.limits().progress_interval));
                 }
                 if client.is_judged() {
                     self.judged.insert(watch_id, Judged { client, key, range_end, as_of: 0 });

@@ -13,7 +13,7 @@ use crate::api::{ClientSurface, Stopping};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::stream::{SplitSink, SplitStream};
+use futures::stream::{SplitSink, SplitStream, poll_fn};
 use futures::{SinkExt, StreamExt};
 use http::header::{
     AUTHORIZATION, CONNECTION, COOKIE, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT,
@@ -21,7 +21,7 @@ use http::header::{
 };
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, StreamBody};
 use quorate_net::grpc::body::{Duplex, ReplyBody};
 use quorate_net::load::Opened;
 use quorate_net::method::Kind;
@@ -29,9 +29,7 @@ use quorate_net::reply::refusal;
 use quorate_net::routes;
 use ring::digest;
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::sync::mpsc;
@@ -141,18 +139,6 @@ fn headers_of_call(headers: &HeaderMap) -> HeaderMap {
     told
 }
 
-/// What the client says, as a body.
-struct Said(mpsc::Receiver<Bytes>);
-
-impl Body for Said {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
-    }
-}
-
 fn settings() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
@@ -171,13 +157,15 @@ async fn converse(
     connection: Box<dyn Duplex>,
 ) {
     let (mut answers, mut messages) = Socket::from_raw_socket(connection, Role::Server, Some(settings())).await.split();
-    let (said, body) = mpsc::channel(1);
+    let (said, mut pieces) = mpsc::channel(1);
+    // What the client says, as a body.
+    let body = StreamBody::new(poll_fn(move |cx| pieces.poll_recv(cx)).map(Frame::data).map(Ok::<_, Infallible>));
     // Where there is one request, nothing more is waited for.
     let asks_once = routes::find(&path).is_some_and(|method| method.kind() != Kind::BidiStream);
     let is_too_long = tokio::select! {
         is_too_long = hear(&mut messages, said, asks_once) => is_too_long,
         () = async {
-            let response = answer(&surface, number, &path, asked.map(|()| Said(body)), stopping).await;
+            let response = answer(&surface, number, &path, asked.map(|()| body), stopping).await;
             // Whoever has gone needs no answer.
             let _ = say(&mut answers, response.into_body(), &surface.loads.connection(number)).await;
         } => false,
