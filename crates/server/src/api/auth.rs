@@ -24,6 +24,7 @@ use quorate_proto::quoratepb::AuthTokenKeySet;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, AuthError, AuthView};
 use quorate_store::error::Error;
+use quorate_store::quota::auth_bytes;
 use tokio::time::timeout;
 
 /// The longest name of a user or a role, bytes (etcd's bound for a key of its database, beyond which its members end).
@@ -230,7 +231,7 @@ impl Record {
 
 /// Any change that answers with its header only.
 async fn change(call: &Call, operation: Operation) -> Result<Bytes, Status> {
-    call.surface.quota.check_auth(&call.surface, &operation).await?;
+    call.surface.admit(auth_bytes(&operation), |_| false).await?;
     let record = Record::of(&operation);
     let applied = call.propose(operation).await?;
     record.write();

@@ -18,6 +18,7 @@ use quorate_store::answer::TxnAnswer;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::outcome::{Reply as Applied, ReplyBody};
+use quorate_store::quota::{put_bytes, txn_bytes};
 use quorate_store::reader::{RangeReply, StoreReader, Turn, TxnReading};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -103,7 +104,7 @@ pub(super) async fn put(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let request: PutRequest = surface.decode(Method::Put, bytes)?;
     check_put(&request)?;
     check_size(&request, received_bytes, surface.backend.limits().request_bytes_max)?;
-    surface.quota.check_put(surface, &request).await?;
+    surface.admit(put_bytes(&request), |reader| reader.is_upkeep(&request)).await?;
     let applied = call.propose(Operation::Put(request)).await?;
     let header = surface.header(applied.revision);
     match applied.body {
@@ -210,7 +211,7 @@ pub(super) async fn write_txn(
 ) -> Result<TxnAnswer, Status> {
     let surface = &client.surface;
     check_looks(surface.backend.reader(), &request)?;
-    surface.quota.check_txn(surface, &request).await?;
+    surface.admit(txn_bytes(&request), |reader| reader.is_upkeep_txn(&request)).await?;
     let applied = client.propose_noted(noted, Operation::Txn(request)).await?;
     match applied.body {
         ReplyBody::Txn(answered) => Ok(*answered),

@@ -24,6 +24,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::outcome::ReplyBody;
+use quorate_store::quota::LEASE_BYTES;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -52,7 +53,7 @@ pub(super) async fn run_grant(client: &Client, request: LeaseGrantRequest) -> Re
     if request.ttl > TTL_S_MAX {
         return Err(Error::LeaseTtlTooLarge.into());
     }
-    surface.quota.check_lease(surface).await?;
+    surface.admit(LEASE_BYTES, |_| true).await?;
     let ttl = request.ttl.max(surface.backend.limits().lease_ttl_s_min);
     let mut draws = 0;
     loop {
