@@ -12,9 +12,7 @@ use bytes::Bytes;
 use quorate_net::grpc::failure::{NAME_TOO_LONG, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_node::api::NodeStatus;
-use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,
     AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest,
@@ -63,17 +61,15 @@ fn header(surface: &ClientSurface) -> Option<quorate_proto::etcdserverpb::Respon
     Some(surface.header(surface.backend.reader().revision()))
 }
 
-pub(super) async fn status(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let AuthStatusRequest {} = call.surface.decode(Method::AuthStatus, bytes)?;
+pub(super) async fn status(call: &Call, _: AuthStatusRequest) -> Result<Bytes, Status> {
     let seen = |view: &AuthView| Ok((view.enabled(), view.revision()));
-    let (enabled, auth_revision) = read(call, Act::Call(Method::AuthStatus.path()), seen).await?;
+    let (enabled, auth_revision) = read(call, Act::Call(call.method.path()), seen).await?;
     Ok(framed(&AuthStatusResponse { header: header(&call.surface), enabled, auth_revision }))
 }
 
 /// Checks a password and issues a token.
-pub(super) async fn authenticate(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn authenticate(call: &Call, mut request: AuthenticateRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let mut request: AuthenticateRequest = surface.decode(Method::Authenticate, bytes)?;
     // Who looks for the cause must get in where nobody leads. A token says as of when its password was right, so one that was
     // changed elsewhere opens nothing but this member, and that only until it hears of the change.
     tokio::select! {
@@ -161,8 +157,7 @@ async fn hashed(surface: &ClientSurface, password: &mut String) -> Result<String
     Ok(STANDARD.encode(hash))
 }
 
-pub(super) async fn user_add(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let mut request: AuthUserAddRequest = call.surface.decode(Method::UserAdd, bytes)?;
+pub(super) async fn user_add(call: &Call, mut request: AuthUserAddRequest) -> Result<Bytes, Status> {
     check_name(&request.name)?;
     if request.options.is_some_and(|options| options.no_password) {
         request.password.clear();
@@ -175,8 +170,10 @@ pub(super) async fn user_add(call: &Call, bytes: Bytes) -> Result<Bytes, Status>
     change(call, Operation::AuthUserAdd(request)).await
 }
 
-pub(super) async fn user_change_password(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let mut request: AuthUserChangePasswordRequest = call.surface.decode(Method::UserChangePassword, bytes)?;
+pub(super) async fn user_change_password(
+    call: &Call,
+    mut request: AuthUserChangePasswordRequest,
+) -> Result<Bytes, Status> {
     Passwords::check_length(&request.password)?;
     may_manage(call).await?;
     // As in etcd, an empty password is none: nobody logs in with it.
@@ -230,7 +227,7 @@ impl Record {
 }
 
 /// Any change that answers with its header only.
-async fn change(call: &Call, operation: Operation) -> Result<Bytes, Status> {
+pub(super) async fn change(call: &Call, operation: Operation) -> Result<Bytes, Status> {
     call.surface.admit(auth_bytes(&operation), |_| false).await?;
     let record = Record::of(&operation);
     let applied = call.propose(operation).await?;
@@ -238,48 +235,33 @@ async fn change(call: &Call, operation: Operation) -> Result<Bytes, Status> {
     Ok(done(&call.surface, &applied))
 }
 
-/// A change whose request goes on as it is.
-pub(super) async fn change_as_asked<M: Message + Default>(
-    call: &Call,
-    bytes: Bytes,
-    operation: impl FnOnce(M) -> Operation,
-) -> Result<Bytes, Status> {
-    let request = call.surface.decode(call.method, bytes)?;
-    change(call, operation(request)).await
-}
-
-pub(super) async fn role_add(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: AuthRoleAddRequest = call.surface.decode(Method::RoleAdd, bytes)?;
+pub(super) async fn role_add(call: &Call, request: AuthRoleAddRequest) -> Result<Bytes, Status> {
     check_name(&request.name)?;
     change(call, Operation::AuthRoleAdd(request)).await
 }
 
-pub(super) async fn user_get(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: AuthUserGetRequest = call.surface.decode(Method::UserGet, bytes)?;
+pub(super) async fn user_get(call: &Call, request: AuthUserGetRequest) -> Result<Bytes, Status> {
     let seen =
         |view: &AuthView| view.user(&request.name).map(|user| user.roles().to_vec()).ok_or(AuthError::UserNotFound);
     let roles = read(call, Act::UserGet(&request.name), seen).await?;
     Ok(framed(&AuthUserGetResponse { header: header(&call.surface), roles }))
 }
 
-pub(super) async fn user_list(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let AuthUserListRequest {} = call.surface.decode(Method::UserList, bytes)?;
+pub(super) async fn user_list(call: &Call, _: AuthUserListRequest) -> Result<Bytes, Status> {
     let seen = |view: &AuthView| Ok(view.users().map(|(name, _)| name.to_owned()).collect());
-    let users = read(call, Act::Call(Method::UserList.path()), seen).await?;
+    let users = read(call, Act::Call(call.method.path()), seen).await?;
     Ok(framed(&AuthUserListResponse { header: header(&call.surface), users }))
 }
 
-pub(super) async fn role_get(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: AuthRoleGetRequest = call.surface.decode(Method::RoleGet, bytes)?;
+pub(super) async fn role_get(call: &Call, request: AuthRoleGetRequest) -> Result<Bytes, Status> {
     let seen =
         |view: &AuthView| view.role(&request.role).map(|role| role.shown(&request.role)).ok_or(AuthError::RoleNotFound);
     let perm = read(call, Act::RoleGet(&request.role), seen).await?;
     Ok(framed(&AuthRoleGetResponse { header: header(&call.surface), perm }))
 }
 
-pub(super) async fn role_list(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let AuthRoleListRequest {} = call.surface.decode(Method::RoleList, bytes)?;
+pub(super) async fn role_list(call: &Call, _: AuthRoleListRequest) -> Result<Bytes, Status> {
     let seen = |view: &AuthView| Ok(view.roles().map(|(name, _)| name.to_owned()).collect());
-    let roles = read(call, Act::Call(Method::RoleList.path()), seen).await?;
+    let roles = read(call, Act::Call(call.method.path()), seen).await?;
     Ok(framed(&AuthRoleListResponse { header: header(&call.surface), roles }))
 }

@@ -5,15 +5,13 @@ use crate::backup::try_out;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, BackupRequest, BackupResponse};
 use std::time::Instant;
 
 /// Carries a request out.
-pub(super) async fn backup(surface: &ClientSurface, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: BackupRequest = surface.decode(Method::Backup, bytes)?;
+pub(super) async fn backup(surface: &ClientSurface, request: BackupRequest) -> Result<Bytes, Status> {
     let backend = &surface.backend;
     backend.read_barrier().await?;
     let unix_s = backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;

@@ -1,14 +1,11 @@
-//! A call from its head to its outcome: deadline, metadata, the rights of its caller, its counters, and which function answers it.
+//! A call from its head to its outcome: deadline, metadata, the rights of its caller, and its counters.
 //!
-//! Does not own where it came from (gRPC, the JSON gateway) nor what methods do. Invariant: no answer leaves before the call was
-//! judged, and each call is counted once.
+//! Does not own where it came from (gRPC, the JSON gateway), which function answers it ([`super::dispatch`]), nor what methods do.
+//! Invariant: no answer leaves before the call was judged, and each call is counted once.
 
 use super::patience::Patience;
 use super::turns::OwnTurns;
-use super::{
-    ClientSurface, Stopping, auth, backup, cluster, downgrade, election, ending, health, kv, lease, lock, maintenance,
-    slow, snapshot, watch,
-};
+use super::{ClientSurface, Stopping, ending, kv, lease, slow, watch};
 use crate::api::record::CallRecord;
 use crate::auth::Credentials;
 use bytes::Bytes;
@@ -23,8 +20,7 @@ use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::room::Room;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::{JudgedBy, Kind, Method};
-use quorate_proto::quoratepb::command::Operation;
+use quorate_net::method::{Kind, Method};
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -403,71 +399,5 @@ impl Call {
                 outcome => return outcome,
             }
         }
-    }
-
-    async fn answer_any(&self, bytes: Bytes) -> Result<Reply, Status> {
-        let surface = &self.surface;
-        match self.method.judged_by() {
-            JudgedBy::Nobody => self.needs_no_judgement(),
-            JudgedBy::Method => self.authorize_method().await?,
-            JudgedBy::Request => {}
-        }
-        let message = match self.method {
-            Method::HealthCheck => health::check(bytes),
-            Method::HealthList => health::list(bytes),
-            Method::HealthWatch => return health::watch(self, bytes),
-            Method::Range => return kv::range(self, bytes).await,
-            Method::Put => return kv::put(self, bytes).await,
-            Method::Txn => return kv::txn(self, bytes).await,
-            Method::DeleteRange => return kv::delete_range(self, bytes).await,
-            Method::RangeStream => return kv::range_stream(self, bytes).await,
-            Method::Observe => return election::observe(self, bytes).await,
-            Method::Compact => kv::compact(self, bytes).await,
-            Method::LeaseGrant => lease::grant(self, bytes).await,
-            Method::LeaseRevoke => lease::revoke(self, bytes).await,
-            Method::LeaseTimeToLive => lease::time_to_live(self, bytes).await,
-            Method::LeaseLeases => lease::leases(self, bytes).await,
-            Method::MemberList => cluster::member_list(surface, bytes).await,
-            Method::MemberAdd => cluster::member_add(self, bytes).await,
-            Method::MemberRemove => cluster::member_remove(surface, bytes).await,
-            Method::MemberUpdate => cluster::member_update(self, bytes).await,
-            Method::MemberPromote => cluster::member_promote(surface, bytes).await,
-            Method::Alarm => maintenance::alarm(self, bytes).await,
-            Method::Status => maintenance::status(surface, bytes),
-            Method::Defragment => maintenance::defragment(surface, bytes).await,
-            Method::Hash => maintenance::hash(surface, bytes).await,
-            Method::HashKv => maintenance::hash_kv(surface, bytes).await,
-            Method::MoveLeader => maintenance::move_leader(surface, bytes).await,
-            Method::Backup => backup::backup(surface, bytes).await,
-            Method::AuthStatus => auth::status(self, bytes).await,
-            Method::Authenticate => auth::authenticate(self, bytes).await,
-            Method::Lock => self.unless_stopped(lock::lock(self, bytes)).await,
-            Method::Unlock => lock::unlock(self, bytes).await,
-            Method::Campaign => self.unless_stopped(election::campaign(self, bytes)).await,
-            Method::Proclaim => election::proclaim(self, bytes).await,
-            Method::Leader => election::leader(self, bytes).await,
-            Method::Resign => election::resign(self, bytes).await,
-            Method::Watch | Method::LeaseKeepAlive => unreachable!("answered before this is asked"),
-            Method::Snapshot => return snapshot::snapshot(self, bytes).await,
-            Method::Downgrade => downgrade::downgrade(surface, bytes).await,
-            Method::AuthEnable => auth::change_as_asked(self, bytes, Operation::AuthEnable).await,
-            Method::AuthDisable => auth::change_as_asked(self, bytes, Operation::AuthDisable).await,
-            Method::UserAdd => auth::user_add(self, bytes).await,
-            Method::UserGet => auth::user_get(self, bytes).await,
-            Method::UserList => auth::user_list(self, bytes).await,
-            Method::UserDelete => auth::change_as_asked(self, bytes, Operation::AuthUserDelete).await,
-            Method::UserChangePassword => auth::user_change_password(self, bytes).await,
-            Method::UserGrantRole => auth::change_as_asked(self, bytes, Operation::AuthUserGrantRole).await,
-            Method::UserRevokeRole => auth::change_as_asked(self, bytes, Operation::AuthUserRevokeRole).await,
-            Method::RoleAdd => auth::role_add(self, bytes).await,
-            Method::RoleGet => auth::role_get(self, bytes).await,
-            Method::RoleList => auth::role_list(self, bytes).await,
-            Method::RoleDelete => auth::change_as_asked(self, bytes, Operation::AuthRoleDelete).await,
-            Method::RoleGrantPermission => auth::change_as_asked(self, bytes, Operation::AuthRoleGrantPermission).await,
-            Method::RoleRevokePermission => {
-                auth::change_as_asked(self, bytes, Operation::AuthRoleRevokePermission).await
-            }
-        }?;
-        Ok(Reply::Message(message))
     }
 }

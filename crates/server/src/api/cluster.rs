@@ -32,8 +32,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A connection counts when it stands for so long, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn member_list(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: MemberListRequest = surface.decode(Method::MemberList, bytes)?;
+pub(super) async fn member_list(surface: &ClientSurface, request: MemberListRequest) -> Result<Bytes, Status> {
     if request.linearizable {
         surface.backend.read_barrier().await?;
     }
@@ -57,9 +56,8 @@ fn change_of(action: Action, member: Member) -> MemberChange {
     MemberChange { member: Some(member), action: action as i32, ..MemberChange::default() }
 }
 
-pub(super) async fn member_add(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn member_add(call: &Call, request: MemberAddRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: MemberAddRequest = surface.decode(Method::MemberAdd, bytes)?;
     let peer_urls = checked_urls(request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
     call.authorize_method().await?;
     let standing = match (request.replaces, request.auto_promote, request.is_learner) {
@@ -118,8 +116,7 @@ pub(crate) async fn add(
     Ok((member, members))
 }
 
-pub(super) async fn member_remove(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: MemberRemoveRequest = surface.decode(Method::MemberRemove, bytes)?;
+pub(super) async fn member_remove(surface: &ClientSurface, request: MemberRemoveRequest) -> Result<Bytes, Status> {
     let members = remove(surface, request.id).await?;
     Ok(framed(&MemberRemoveResponse { header: header(surface), members }))
 }
@@ -132,9 +129,8 @@ pub(crate) async fn remove(surface: &ClientSurface, id: u64) -> Result<Vec<Membe
     change(surface, change_of(Action::Remove, Member { id, ..Member::default() })).await
 }
 
-pub(super) async fn member_update(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn member_update(call: &Call, request: MemberUpdateRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: MemberUpdateRequest = surface.decode(Method::MemberUpdate, bytes)?;
     call.authorize_method().await?;
     let is_known = surface.backend.reader().members().iter().any(|member| member.id == request.id);
     // etcd takes anything, and ends when it then cannot connect to it.
@@ -152,8 +148,7 @@ pub(crate) async fn update(surface: &ClientSurface, id: u64, peer_urls: Vec<Stri
     change(surface, change_of(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
 }
 
-pub(super) async fn member_promote(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: MemberPromoteRequest = surface.decode(Method::MemberPromote, bytes)?;
+pub(super) async fn member_promote(surface: &ClientSurface, request: MemberPromoteRequest) -> Result<Bytes, Status> {
     let promoted = promote(surface, request.id).await;
     match &promoted {
         Ok(_) => surface.metrics.counts.learner_promotions.increment(),

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quorate_net::grpc::failure::{UNKNOWN_METHOD, WRONG_DOWNGRADE_VERSION};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
-use quorate_net::method::Method;
 use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
@@ -16,10 +15,8 @@ use quorate_proto::quoratepb::DowngradeSet;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::downgrade::MinorVersion;
 use quorate_store::error::Error;
-use std::sync::Arc;
 
-pub(super) async fn downgrade(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: DowngradeRequest = surface.decode(Method::Downgrade, bytes)?;
+pub(super) async fn downgrade(surface: &ClientSurface, request: DowngradeRequest) -> Result<Bytes, Status> {
     let reader = surface.backend.reader();
     let version_before = reader.cluster_version();
     let version = match DowngradeAction::try_from(request.action) {

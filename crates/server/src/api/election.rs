@@ -7,9 +7,9 @@ use crate::api::{Call, Reply};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_net::grpc::body::Chunk;
+use quorate_net::grpc::failure::KEY_NOT_PROVIDED;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
@@ -22,21 +22,18 @@ fn failed(text: &'static str) -> Status {
     Status::new(Code::Unknown, text)
 }
 
-fn missing_leader() -> Status {
-    failed("\"leader\" field must be provided")
+/// The leader that a request must name.
+fn named(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+    let leader = leader.ok_or_else(|| failed("\"leader\" field must be provided"))?;
+    if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }
 }
 
 fn not_leader() -> Status {
     failed("election: not leader")
 }
 
-pub(super) async fn campaign(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: CampaignRequest = call.surface.decode(Method::Campaign, bytes)?;
-    let won = async { run_campaign(&call.client().await?.for_long(), request).await };
-    won.await.map_err(untyped)
-}
-
-async fn run_campaign(client: &Client, request: CampaignRequest) -> Result<Bytes, Status> {
+pub(super) async fn campaign(call: &Call, request: CampaignRequest) -> Result<Bytes, Status> {
+    let client = &call.client().await?.for_long();
     let surface = &client.surface;
     let lease = session(client, request.lease).await?;
     let queue = Queue::new(&request.name);
@@ -67,42 +64,24 @@ async fn say(client: &Client, key: &Bytes, own: i64, lease: i64, value: Bytes) -
     if response.succeeded { Ok(revision(response.header.as_ref())) } else { Err(not_leader()) }
 }
 
-pub(super) async fn proclaim(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let surface = &call.surface;
-    let request: ProclaimRequest = surface.decode(Method::Proclaim, bytes)?;
-    let leader = request.leader.ok_or_else(missing_leader)?;
-    if leader.key.is_empty() {
-        return Err(untyped(quorate_net::grpc::failure::KEY_NOT_PROVIDED));
-    }
-    let said = async {
-        let client = call.client().await?;
-        let lease = session(&client, leader.lease).await?;
-        say(&client, &leader.key, leader.rev, lease, request.value).await
-    };
-    let revision = said.await.map_err(untyped)?;
-    Ok(framed(&ProclaimResponse { header: Some(surface.header(revision)) }))
+pub(super) async fn proclaim(call: &Call, request: ProclaimRequest) -> Result<Bytes, Status> {
+    let leader = named(request.leader)?;
+    let client = call.client().await?;
+    let lease = session(&client, leader.lease).await?;
+    let revision = say(&client, &leader.key, leader.rev, lease, request.value).await?;
+    Ok(framed(&ProclaimResponse { header: Some(call.surface.header(revision)) }))
 }
 
-pub(super) async fn resign(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: ResignRequest = call.surface.decode(Method::Resign, bytes)?;
-    let leader = request.leader.ok_or_else(missing_leader)?;
-    if leader.key.is_empty() {
-        return Err(untyped(quorate_net::grpc::failure::KEY_NOT_PROVIDED));
-    }
+pub(super) async fn resign(call: &Call, request: ResignRequest) -> Result<Bytes, Status> {
+    let leader = named(request.leader)?;
     let txn = Place { key: leader.key, revision: leader.rev }.leave();
-    let resigned = async { commit(&call.client().await?, txn).await };
-    let response = resigned.await.map_err(untyped)?;
+    let response = commit(&call.client().await?, txn).await?;
     Ok(framed(&ResignResponse { header: response.header }))
 }
 
-pub(super) async fn leader(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let surface = &call.surface;
-    let request: LeaderRequest = surface.decode(Method::Leader, bytes)?;
-    let asked = async {
-        surface.backend.read_barrier().await?;
-        Access::read(&mut call.client().await?, Queue::new(&request.name).oldest()).await
-    };
-    let found = asked.await.map_err(untyped)?;
+pub(super) async fn leader(call: &Call, request: LeaderRequest) -> Result<Bytes, Status> {
+    call.surface.backend.read_barrier().await?;
+    let found = Access::read(&mut call.client().await?, Queue::new(&request.name).oldest()).await?;
     match found.kvs.into_iter().next() {
         Some(kv) => Ok(framed(&LeaderResponse { header: found.header, kv: Some(kv) })),
         None => Err(failed("election: no leader")),
@@ -110,10 +89,9 @@ pub(super) async fn leader(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
 }
 
 /// Tells who leads and every word of theirs, from here on.
-pub(super) async fn observe(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
-    let request: LeaderRequest = call.surface.decode(Method::Observe, bytes)?;
+pub(super) async fn observe(call: &Call, request: LeaderRequest) -> Result<Reply, Status> {
     let ending = Ending::new(call);
-    let client = call.client().await.map_err(untyped)?.for_long();
+    let client = call.client().await?.for_long();
     let observer = Observer::new(client, Queue::new(&request.name));
     let stream = futures::stream::try_unfold(observer, |mut observer| async move {
         let (header, kv) = observer.next().await.map_err(untyped)?;

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use quorate_member::board::CallError;
 use quorate_net::grpc::failure::NOT_FOR_LEARNERS;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
@@ -67,7 +66,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeReply, Status>
 
 pub(super) async fn range(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let surface = &call.surface;
-    let request: RangeRequest = surface.decode(Method::Range, bytes)?;
+    let request: RangeRequest = call.decode(bytes)?;
     if !request.serializable && surface.backend.status().is_learner {
         return Err(NOT_FOR_LEARNERS);
     }
@@ -77,7 +76,7 @@ pub(super) async fn range(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
 
 pub(super) async fn range_stream(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let surface = &call.surface;
-    let request: RangeRequest = surface.decode(Method::RangeStream, bytes)?;
+    let request: RangeRequest = call.decode(bytes)?;
     check_range(&request)?;
     check_streamable(&request)?;
     let reply = read(call, &request).await?;
@@ -101,7 +100,7 @@ fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
 pub(super) async fn put(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let surface = &call.surface;
     let received_bytes = bytes.len();
-    let request: PutRequest = surface.decode(Method::Put, bytes)?;
+    let request: PutRequest = call.decode(bytes)?;
     check_put(&request)?;
     check_size(&request, received_bytes, surface.backend.limits().request_bytes_max)?;
     surface.admit(put_bytes(&request), |reader| reader.is_upkeep(&request)).await?;
@@ -117,7 +116,7 @@ pub(super) async fn put(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
 pub(super) async fn delete_range(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let surface = &call.surface;
     let received_bytes = bytes.len();
-    let request: DeleteRangeRequest = surface.decode(Method::DeleteRange, bytes)?;
+    let request: DeleteRangeRequest = call.decode(bytes)?;
     check_delete(&request)?;
     check_size(&request, received_bytes, surface.backend.limits().request_bytes_max)?;
     let applied = call.propose(Operation::DeleteRange(request)).await?;
@@ -132,7 +131,7 @@ pub(super) async fn delete_range(call: &Call, bytes: Bytes) -> Result<Reply, Sta
 pub(super) async fn txn(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
     let surface = &call.surface;
     let received_bytes = bytes.len();
-    let request: TxnRequest = surface.decode(Method::Txn, bytes)?;
+    let request: TxnRequest = call.decode(bytes)?;
     check_txn(&request, surface.backend.limits().txn_operations_max)?;
     let read = if writes_nothing(&request) {
         call.reads_only.store(true, Ordering::Relaxed);
@@ -232,9 +231,8 @@ fn check_looks(reader: &StoreReader, request: &TxnRequest) -> Result<(), Status>
     Err(Status::new(Code::ResourceExhausted, text))
 }
 
-pub(super) async fn compact(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn compact(call: &Call, request: CompactionRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: CompactionRequest = surface.decode(Method::Compact, bytes)?;
     let applied = call.propose(Operation::Compact(request)).await?;
     if request.physical {
         surface.backend.wait_compacted(request.revision).await?;

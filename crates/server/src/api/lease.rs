@@ -41,8 +41,7 @@ const RENEWALS_MAX: usize = 256;
 /// Renewals of all streams under way at a time, beside one for each stream: a part of the commands that may wait.
 pub(super) const RENEWALS_OF_ALL_MAX: usize = 8_192;
 
-pub(super) async fn grant(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: LeaseGrantRequest = call.surface.decode(Method::LeaseGrant, bytes)?;
+pub(super) async fn grant(call: &Call, request: LeaseGrantRequest) -> Result<Bytes, Status> {
     let response = run_grant(&call.client().await?, request).await?;
     Ok(framed(&response))
 }
@@ -76,8 +75,7 @@ pub(super) async fn run_grant(client: &Client, request: LeaseGrantRequest) -> Re
     }
 }
 
-pub(super) async fn revoke(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: LeaseRevokeRequest = call.surface.decode(Method::LeaseRevoke, bytes)?;
+pub(super) async fn revoke(call: &Call, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
     let applied = call.propose(Operation::LeaseRevoke(request)).await?;
     Ok(done(&call.surface, &applied))
 }
@@ -169,8 +167,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 
 async fn renew(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: LeaseKeepAliveRequest = surface.decode(Method::LeaseKeepAlive, bytes)?;
-    let id = request.id;
+    let LeaseKeepAliveRequest { id } = call.decode(bytes)?;
     let renewal = Operation::LeaseRenew(LeaseRenew { id });
     let (revision, ttl) = match call.client().await?.propose(renewal).await {
         Ok(applied) => match applied.body {
@@ -184,9 +181,8 @@ async fn renew(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
     Ok(framed(&LeaseKeepAliveResponse { header: Some(surface.header(revision)), id, ttl }))
 }
 
-pub(super) async fn time_to_live(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn time_to_live(call: &Call, request: LeaseTimeToLiveRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: LeaseTimeToLiveRequest = surface.decode(Method::LeaseTimeToLive, bytes)?;
     surface.backend.read_barrier().await?;
     let client = call.client().await?;
     let act = Act::LeaseTimeToLive { id: request.id, keys: request.keys };
@@ -212,9 +208,8 @@ pub(super) async fn time_to_live(call: &Call, bytes: Bytes) -> Result<Bytes, Sta
     Ok(framed(&response))
 }
 
-pub(super) async fn leases(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let LeaseLeasesRequest {} = surface.decode(Method::LeaseLeases, bytes)?;
     surface.backend.read_barrier().await?;
     let (revision, mut leases) = call.read(Act::LeaseLeases, |reader| Ok((reader.revision(), reader.leases()))).await?;
     // etcd lists what ends first at the top. The granted TTL stands for what remains, which the leader alone knows well.

@@ -1,27 +1,20 @@
 //! The lock service: a lock is the oldest key of a queue.
 
 use crate::api::Call;
-use crate::api::client::Client;
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
-use crate::api::queue::{CallPlace, commit, session, untyped};
+use crate::api::queue::{CallPlace, commit, session};
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use quorate_store::outcome::ReplyBody;
 use quorate_store::queue::{Place, Queue, found, range, revision};
 
-pub(super) async fn lock(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: LockRequest = call.surface.decode(Method::Lock, bytes)?;
-    let acquired = async { acquire(&call.client().await?.for_long(), request).await };
-    acquired.await.map_err(untyped)
-}
-
-async fn acquire(client: &Client, request: LockRequest) -> Result<Bytes, Status> {
+pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<Bytes, Status> {
+    let client = &call.client().await?.for_long();
     let surface = &client.surface;
     let lease = session(client, request.lease).await?;
     let queue = Queue::new(&request.name);
@@ -41,12 +34,7 @@ async fn acquire(client: &Client, request: LockRequest) -> Result<Bytes, Status>
     turn.map(granted).ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))
 }
 
-pub(super) async fn unlock(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: UnlockRequest = call.surface.decode(Method::Unlock, bytes)?;
-    release(call, request).await.map_err(untyped)
-}
-
-async fn release(call: &Call, request: UnlockRequest) -> Result<Bytes, Status> {
+pub(super) async fn unlock(call: &Call, request: UnlockRequest) -> Result<Bytes, Status> {
     let request = DeleteRangeRequest { key: request.key, ..Default::default() };
     crate::api::checks::check_delete(&request)?;
     let applied = call.propose(Operation::DeleteRange(request)).await?;

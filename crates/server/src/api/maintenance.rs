@@ -8,7 +8,6 @@ use quorate_member::metrics::Histogram;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_net::version;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{
@@ -24,7 +23,6 @@ use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::SHORTAGE;
 use quorate_store::reader::upkeep::shown;
 use quorate_text::duration_text;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
@@ -37,9 +35,8 @@ const TRANSFER_ALLOWANCE: Duration = Duration::from_secs(5);
 /// How long a caller waits for the end of a defragmentation: a second less than etcdctl does.
 const DEFRAGMENT_WAIT: Duration = Duration::from_secs(4);
 
-pub(super) async fn alarm(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
+pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<Bytes, Status> {
     let surface = &call.surface;
-    let request: AlarmRequest = surface.decode(Method::Alarm, bytes)?;
     call.authorize(Act::Alarm(request.action)).await?;
     let Ok(action) = AlarmAction::try_from(request.action) else {
         return Err(Status::new(Code::InvalidArgument, format!("etcdserver: unknown alarm action {}", request.action)));
@@ -84,9 +81,9 @@ pub(crate) fn shown_size(bytes: u64) -> u64 {
     bytes.max(DATABASE_BYTES_MIN)
 }
 
-pub(super) fn status(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let MomentQuestion { unix_s, release } = surface.decode(Method::Status, bytes.clone())?;
-    let StatusRequest {} = surface.decode(Method::Status, bytes)?;
+/// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
+pub(super) fn status(surface: &ClientSurface, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
+    let MomentQuestion { unix_s, release } = question;
     let reader = surface.backend.reader();
     if unix_s != 0 {
         let (revision, oldest_unix_s) = reader.revision_at(unix_s);
@@ -133,8 +130,7 @@ pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
 
 /// Space is given back by itself, file by file when half of one is dead. Who asks gets the rest, too; what takes longer than
 /// callers like to wait goes on without them.
-pub(super) async fn defragment(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let DefragmentRequest {} = surface.decode(Method::Defragment, bytes)?;
+pub(super) async fn defragment(surface: &ClientSurface, _: DefragmentRequest) -> Result<Bytes, Status> {
     let started = Instant::now();
     tracing::info!("starting defragment");
     let is_done = match timeout(DEFRAGMENT_WAIT, surface.backend.defragment()).await {
@@ -161,14 +157,12 @@ async fn hash_history(surface: &ClientSurface, revision: i64, seconds: &Histogra
     }
 }
 
-pub(super) async fn hash(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let HashRequest {} = surface.decode(Method::Hash, bytes)?;
+pub(super) async fn hash(surface: &ClientSurface, _: HashRequest) -> Result<Bytes, Status> {
     let hashed = hash_history(surface, 0, &surface.metrics.counts.hash_seconds).await?;
     Ok(framed(&HashResponse { header: Some(surface.header(hashed.revision)), hash: hashed.hash }))
 }
 
-pub(super) async fn hash_kv(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: HashKvRequest = surface.decode(Method::HashKv, bytes)?;
+pub(super) async fn hash_kv(surface: &ClientSurface, request: HashKvRequest) -> Result<Bytes, Status> {
     // What a compaction hashes answers for its revision, so one that is under way is waited for.
     if request.revision <= surface.backend.reader().compact_revision() {
         surface.backend.wait_compacted(request.revision).await?;
@@ -182,8 +176,7 @@ pub(super) async fn hash_kv(surface: &Arc<ClientSurface>, bytes: Bytes) -> Resul
     }))
 }
 
-pub(super) async fn move_leader(surface: &Arc<ClientSurface>, bytes: Bytes) -> Result<Bytes, Status> {
-    let request: MoveLeaderRequest = surface.decode(Method::MoveLeader, bytes)?;
+pub(super) async fn move_leader(surface: &ClientSurface, request: MoveLeaderRequest) -> Result<Bytes, Status> {
     let target = request.target_id;
     let own_id = surface.backend.identity().member_id;
     if surface.backend.status().leader != own_id {

@@ -2,12 +2,13 @@
 //!
 //! Requests are judged here once; what is handed to the backend can't be malformed.
 
-pub(crate) mod auth;
+mod auth;
 mod backup;
 mod call;
 mod checks;
 mod client;
 pub(crate) mod cluster;
+mod dispatch;
 mod downgrade;
 mod election;
 mod ending;
@@ -30,7 +31,6 @@ mod watch;
 mod wire;
 
 use crate::auth::Authenticator;
-use bytes::Bytes;
 use call::Call;
 pub(crate) use call::{Opened, Reply, UnaryCall, call, concluded, open};
 use http::Response;
@@ -43,12 +43,10 @@ use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::{ClientThreads, PerThread};
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::grpc::body::{GRPC_CONTENT, ReplyBody, refused};
-use quorate_net::grpc::request::decode;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::Loads;
-use quorate_net::method::{Kind, Method, service_exists};
+use quorate_net::method::service_exists;
 use quorate_net::tls::TlsAcceptor;
-use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use std::sync::Arc;
 use std::time::Duration;
@@ -188,21 +186,6 @@ impl ClientSurface {
     /// Bytes of one message of a caller.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.backend.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
-    }
-
-    /// Decodes a request of a method.
-    fn decode<M: Message + Default>(&self, method: Method, bytes: Bytes) -> Result<M, Status> {
-        // The outermost transaction and one level per operation.
-        let decoded = decode(bytes, method.shape(), self.backend.limits().txn_operations_max.saturating_add(1));
-        if method.kind() == Kind::Unary { decoded } else { decoded.map_err(malformed_on_stream) }
-    }
-}
-
-/// gRPC-Go has other words for what is malformed on a stream.
-fn malformed_on_stream(status: Status) -> Status {
-    match status.message.strip_prefix("grpc: error unmarshalling request: ") {
-        Some(reason) => Status::new(status.code, format!("grpc: failed to unmarshal the received message: {reason}")),
-        None => status,
     }
 }
 

@@ -48,9 +48,8 @@ fn ended_early(error: &tokio::task::JoinError) -> Status {
     Status::new(Code::Internal, format!("quorate: making the snapshot failed: {error}"))
 }
 
-pub(super) async fn snapshot(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
+pub(super) async fn snapshot(call: &Call, _: SnapshotRequest) -> Result<Reply, Status> {
     let surface = &call.surface;
-    let SnapshotRequest {} = surface.decode(call.method, bytes)?;
     let leases = surface.backend.reader().stats().leases;
     let memory_kib = MEMORY_KIB.saturating_add(u32::try_from(leases / LEASES_PER_KIB).unwrap_or(u32::MAX));
     // A single one is always made.

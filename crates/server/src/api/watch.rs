@@ -214,7 +214,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.surface.metrics.method(Method::Watch).messages_received.increment();
             self.surface.metrics.counts.client_received_bytes.add(bytes.len() as u64);
             let started = Instant::now();
-            let request: WatchRequest = self.surface.decode(Method::Watch, bytes)?;
+            let request: WatchRequest = self.call.decode(bytes)?;
             match request.request_union {
                 Some(RequestUnion::CreateRequest(request)) => match self.call.client_at_once() {
                     Some(client) => self.create(client, request, chunk),
