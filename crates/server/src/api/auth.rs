@@ -192,46 +192,31 @@ async fn may_manage(call: &Call) -> Result<(), Status> {
     call.authorize(Act::AuthChange).await
 }
 
-/// What the log says of a change: who changed may be asked for later.
-struct Record {
-    text: &'static str,
-    user: String,
-    role: String,
-}
-
-impl Record {
-    /// Texts and fields as etcd has them.
-    fn of(operation: &Operation) -> Self {
-        let (text, user, role) = match operation {
-            Operation::AuthEnable(_) => ("enabled authentication", "", ""),
-            Operation::AuthDisable(_) => ("disabled authentication", "", ""),
-            Operation::AuthUserAdd(request) => ("added a user", &*request.name, ""),
-            Operation::AuthUserDelete(request) => ("deleted a user", &*request.name, ""),
-            Operation::AuthUserChangePassword(request) => ("changed a password of a user", &*request.name, ""),
-            Operation::AuthUserGrantRole(request) => ("granted a role to a user", &*request.user, &*request.role),
-            Operation::AuthUserRevokeRole(request) => ("revoked a role from a user", &*request.name, &*request.role),
-            Operation::AuthRoleAdd(request) => ("created a role", "", &*request.name),
-            Operation::AuthRoleDelete(request) => ("deleted a role", "", &*request.role),
-            Operation::AuthRoleGrantPermission(request) => {
-                ("granted/updated a permission to a user", "", &*request.name)
-            }
-            Operation::AuthRoleRevokePermission(request) => ("revoked a permission on range", "", &*request.role),
-            _ => ("changed authentication", "", ""),
-        };
-        Self { text, user: user.to_owned(), role: role.to_owned() }
-    }
-
-    fn write(&self) {
-        tracing::info!("user-name" = self.user, "role-name" = self.role, "{}", self.text);
+/// What the log says of a change, since who changed may be asked for later: the text, the user and the role, as etcd has them.
+fn logged(operation: &Operation) -> (&'static str, &str, &str) {
+    match operation {
+        Operation::AuthEnable(_) => ("enabled authentication", "", ""),
+        Operation::AuthDisable(_) => ("disabled authentication", "", ""),
+        Operation::AuthUserAdd(request) => ("added a user", &request.name, ""),
+        Operation::AuthUserDelete(request) => ("deleted a user", &request.name, ""),
+        Operation::AuthUserChangePassword(request) => ("changed a password of a user", &request.name, ""),
+        Operation::AuthUserGrantRole(request) => ("granted a role to a user", &request.user, &request.role),
+        Operation::AuthUserRevokeRole(request) => ("revoked a role from a user", &request.name, &request.role),
+        Operation::AuthRoleAdd(request) => ("created a role", "", &request.name),
+        Operation::AuthRoleDelete(request) => ("deleted a role", "", &request.role),
+        Operation::AuthRoleGrantPermission(request) => ("granted/updated a permission to a user", "", &request.name),
+        Operation::AuthRoleRevokePermission(request) => ("revoked a permission on range", "", &request.role),
+        _ => ("changed authentication", "", ""),
     }
 }
 
 /// Any change that answers with its header only.
 pub(super) async fn change(call: &Call, operation: Operation) -> Result<Bytes, Status> {
     call.surface.admit(auth_bytes(&operation), |_| false).await?;
-    let record = Record::of(&operation);
+    let (text, user, role) = logged(&operation);
+    let (user, role) = (user.to_owned(), role.to_owned());
     let applied = call.propose(operation).await?;
-    record.write();
+    tracing::info!("user-name" = user, "role-name" = role, "{text}");
     Ok(done(&call.surface, &applied))
 }
 

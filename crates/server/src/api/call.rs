@@ -89,7 +89,7 @@ where
     let common_name = info.and_then(|info| info.common_name.as_ref());
     if let Some(tracer) = &surface.tracer {
         let traceparent = headers.get(TRACEPARENT).map(HeaderValue::as_bytes);
-        record.set_span(tracer.begin(method, traceparent));
+        record.span = tracer.begin(method, traceparent);
     }
     let client_version = headers.get(CLIENT_API_VERSION).map(|value| str::from_utf8(value.as_bytes())).transpose();
     let head = client_version.map_err(|_| INVALID_CLIENT_API_VERSION).and_then(|version| {
@@ -98,10 +98,7 @@ where
     });
     let head = match head {
         Ok(head) => head,
-        Err(status) => {
-            record.end(status.code);
-            return Opened::Done(Err(status));
-        }
+        Err(status) => return Opened::Done(recorded(Err(status), record, None, None)),
     };
     let call = Call {
         surface: surface.clone(),
@@ -118,8 +115,7 @@ where
     let in_time =
         if head.timeout.is_some_and(|timeout| timeout < CALL_TIMEOUT_MIN) { Err(DEADLINE_EXCEEDED) } else { Ok(()) };
     if let Err(status) = in_time.and_then(|()| call.check_member()) {
-        record.end(status.code);
-        return Opened::Done(Err(status));
+        return Opened::Done(recorded(Err(status), record, None, None));
     }
     let reader = MessageReader::new(body, surface.message_bytes_max(), head.encoding)
         .within(Room::new(&surface.loads, connection));
@@ -329,10 +325,8 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
                     _ => Box::pin(self.call.answer_any(bytes)).await,
                 }
             };
-            if let Some(record) = &mut self.record
-                && self.call.reads_only.load(Ordering::Relaxed)
-            {
-                record.reads_only();
+            if let Some(record) = &mut self.record {
+                record.reads_only = self.call.reads_only.load(Ordering::Relaxed);
             }
             let is_broken = matches!(&reply, Err(status) if status.code == Code::DataLoss);
             if !is_broken || !matches!(self.call.method, Method::Range) {

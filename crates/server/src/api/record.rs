@@ -5,16 +5,19 @@ use quorate_member::spans::{OpenSpan, Stages};
 use quorate_net::grpc::status::Code;
 use quorate_net::method::{Kind as CallKind, Method};
 use std::sync::Arc;
+use std::time::Instant;
 
 /// One call from its start to its end. A call that is dropped on the way was cancelled by its client.
 pub(crate) struct CallRecord {
     metrics: Arc<Metrics>,
     method: Method,
-    started: std::time::Instant,
+    /// When it began.
+    pub(super) started: Instant,
     ended: bool,
     /// Whether it is a transaction that could write nothing, which etcd times apart.
-    reads_only: bool,
-    span: Option<Box<OpenSpan>>,
+    pub(super) reads_only: bool,
+    /// The call's span, which ends with it.
+    pub(super) span: Option<Box<OpenSpan>>,
     /// Who calls. A thin pointer: each byte is moved with every call.
     remote: Option<Arc<String>>,
 }
@@ -22,30 +25,12 @@ pub(crate) struct CallRecord {
 impl CallRecord {
     pub(crate) fn start(metrics: Arc<Metrics>, method: Method, remote: Option<Arc<String>>) -> Self {
         metrics.method(method).started.increment();
-        Self {
-            metrics,
-            method,
-            started: std::time::Instant::now(),
-            ended: false,
-            reads_only: false,
-            span: None,
-            remote,
-        }
-    }
-
-    /// The call's span, which ends with it.
-    pub(crate) fn set_span(&mut self, span: Option<Box<OpenSpan>>) {
-        self.span = span;
+        Self { metrics, method, started: Instant::now(), ended: false, reads_only: false, span: None, remote }
     }
 
     /// Where the parts of the call are told, if it has a span.
     pub(crate) fn stages(&self) -> Option<Arc<Stages>> {
         self.span.as_ref().map(|span| span.stages())
-    }
-
-    /// The call is a transaction that can write nothing.
-    pub(crate) fn reads_only(&mut self) {
-        self.reads_only = true;
     }
 
     /// A message of the caller arrived.
@@ -93,11 +78,6 @@ impl CallRecord {
     /// The caller's address.
     pub(crate) fn remote(&self) -> Option<&str> {
         self.remote.as_ref().map(|remote| remote.as_str())
-    }
-
-    /// When it began.
-    pub(crate) fn started(&self) -> std::time::Instant {
-        self.started
     }
 }
 

@@ -50,10 +50,10 @@ pub(super) fn tell_if_slow(
     command: u64,
     answer: Told<'_>,
 ) {
-    let took = record.started().elapsed();
+    let took = record.started.elapsed();
     let is_slow = took > surface.backend.limits().slow_request;
     if (is_slow || LevelFilter::current() >= LevelFilter::DEBUG) && is_told(method) {
-        let stages = surface.backend.stages(command, record.started());
+        let stages = surface.backend.stages(command, record.started);
         let remote = record.remote().unwrap_or("No remote client info.");
         tell(surface, method, remote, request, answer, took, stages);
     }
