@@ -16,10 +16,7 @@ const WIRE_BYTES: u32 = 2;
 pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result<Vec<u8>, String> {
     let mut reader = Reader { text: json, at: 0 };
     let mut writer = Writer::default();
-    let first = reader.token()?;
-    if first.kind != Kind::ObjectOpen {
-        return Err(reader.unexpected(&first));
-    }
+    reader.take(Kind::ObjectOpen)?;
     let mut levels = vec![Level::new(message)];
     while let Some(level) = levels.last_mut() {
         if let Some(field) = level.list {
@@ -28,18 +25,13 @@ pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result
                 level.list = None;
                 continue;
             }
-            if let FieldKind::Message(inner) = field.kind {
-                open(&mut reader, &mut writer, field)?;
-                levels.push(Level::new(inner));
-            } else {
-                put_scalar(&mut reader, &mut writer, field)?;
-            }
+            levels.extend(begin_value(&mut reader, &mut writer, field)?);
             continue;
         }
         let token = reader.token()?;
         if token.kind == Kind::ObjectClose {
             levels.pop();
-            writer.close(levels.is_empty());
+            writer.close();
             continue;
         }
         let name = token.text.as_deref().expect("an object that was let through holds names");
@@ -59,10 +51,7 @@ pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result
             continue;
         }
         if field.repeated {
-            let bracket = reader.token()?;
-            if bracket.kind != Kind::ArrayOpen {
-                return Err(reader.unexpected(&bracket));
-            }
+            reader.take(Kind::ArrayOpen)?;
             level.list = Some(field);
             continue;
         }
@@ -73,12 +62,7 @@ pub(super) fn decode(json: &[u8], message: &'static MessageDescriptor) -> Result
             }
             level.oneofs.push(oneof);
         }
-        if let FieldKind::Message(inner) = field.kind {
-            open(&mut reader, &mut writer, field)?;
-            levels.push(Level::new(inner));
-        } else {
-            put_scalar(&mut reader, &mut writer, field)?;
-        }
+        levels.extend(begin_value(&mut reader, &mut writer, field)?);
     }
     Ok(writer.finish())
 }
@@ -100,13 +84,14 @@ impl Level {
     }
 }
 
-fn open(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescriptor) -> Result<(), String> {
-    let brace = reader.token()?;
-    if brace.kind != Kind::ObjectOpen {
-        return Err(reader.unexpected(&brace));
-    }
+/// Reads a field's value. Of a message it reads the opening brace only, and returns the level for the rest.
+fn begin_value(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescriptor) -> Result<Option<Level>, String> {
+    let FieldKind::Message(inner) = field.kind else {
+        return put_scalar(reader, writer, field).map(|()| None);
+    };
+    reader.take(Kind::ObjectOpen)?;
     writer.open(field.number);
-    Ok(())
+    Ok(Some(Level::new(inner)))
 }
 
 fn put_scalar(reader: &mut Reader<'_>, writer: &mut Writer, field: &FieldDescriptor) -> Result<(), String> {
@@ -234,6 +219,15 @@ impl<'a> Reader<'a> {
         Ok(Token { kind, start, end: self.at, text })
     }
 
+    /// Reads past a token that must be of this kind.
+    fn take(&mut self, kind: Kind) -> Result<(), String> {
+        let token = self.token()?;
+        if token.kind != kind {
+            return Err(self.syntax_error(token.start, &format!("unexpected token {}", self.raw(&token))));
+        }
+        Ok(())
+    }
+
     fn string(&mut self) -> Result<Cow<'a, str>, String> {
         let start = self.at;
         self.at += 1;
@@ -315,10 +309,6 @@ impl<'a> Reader<'a> {
         std::str::from_utf8(&self.text[token.start..token.end]).expect("strings were looked at, all else is ASCII")
     }
 
-    fn unexpected(&self, token: &Token<'_>) -> String {
-        self.syntax_error(token.start, &format!("unexpected token {}", self.raw(token)))
-    }
-
     fn syntax_error(&self, at: usize, text: &str) -> String {
         let (line, column) = self.position(at);
         format!("proto: syntax error (line {line}:{column}): {text}")
@@ -360,7 +350,6 @@ struct Inner {
     start: usize,
     /// Of the content, lengths of inner messages included.
     length: usize,
-    parent: Option<usize>,
 }
 
 impl Writer {
@@ -383,21 +372,18 @@ impl Writer {
 
     fn open(&mut self, number: u32) {
         self.put_key(number, WIRE_BYTES);
-        let parent = self.open.last().copied();
         self.open.push(self.inner.len());
-        self.inner.push(Inner { start: self.bytes.len(), length: 0, parent });
+        self.inner.push(Inner { start: self.bytes.len(), length: 0 });
     }
 
-    fn close(&mut self, outermost: bool) {
-        if outermost {
-            return;
-        }
-        let at = self.open.pop().expect("each end has its beginning");
+    /// Ends a message. The outermost one has no length.
+    fn close(&mut self) {
+        let Some(at) = self.open.pop() else { return };
         self.inner[at].length += self.bytes.len() - self.inner[at].start;
         let length_bytes = encoded_len_varint(self.inner[at].length as u64);
         // What was put into inner messages lengthens every message around them.
         let grown = length_bytes + self.inner[at].length - (self.bytes.len() - self.inner[at].start);
-        if let Some(parent) = self.inner[at].parent {
+        if let Some(&parent) = self.open.last() {
             self.inner[parent].length += grown;
         }
     }
