@@ -80,7 +80,8 @@ impl JwtKey {
         };
         let verifier = match method {
             SignMethod::Es(hash) => Verifier::Ec(EcVerifier::new(hash, &public)?),
-            _ => Verifier::Ring(verification(method), public),
+            SignMethod::EdDsa => Verifier::Ring(&signature::ED25519, public),
+            _ => Verifier::Ring(rsa(method).1, public),
         };
         Ok(Self { method, signer: private.map(|(signer, _)| signer), verifier })
     }
@@ -128,7 +129,7 @@ fn signer(method: SignMethod, pem: &Pem) -> anyhow::Result<(Signer, PublicBytes)
             let read = if pem.label == "RSA PRIVATE KEY" { RsaKeyPair::from_der } else { RsaKeyPair::from_pkcs8 };
             let key = read(&pem.contents).map_err(|error| unusable(&error))?;
             let public = key.public_key().as_ref().to_vec();
-            Ok((Signer::Rsa(key, encoding(method)), public))
+            Ok((Signer::Rsa(key, rsa(method).0), public))
         }
         SignMethod::EdDsa => {
             let key = Ed25519KeyPair::from_pkcs8_maybe_unchecked(&pem.contents).map_err(|error| unusable(&error))?;
@@ -136,12 +137,8 @@ fn signer(method: SignMethod, pem: &Pem) -> anyhow::Result<(Signer, PublicBytes)
             Ok((Signer::Ed25519(key), public))
         }
         SignMethod::Es(hash) => {
-            let key = if pem.label == "EC PRIVATE KEY" {
-                EcSigner::from_sec1(hash, &pem.contents)
-            } else {
-                EcSigner::from_pkcs8(hash, &pem.contents)
-            };
-            let key = key.map_err(|error| unusable(&error))?;
+            let read = if pem.label == "EC PRIVATE KEY" { EcSigner::from_sec1 } else { EcSigner::from_pkcs8 };
+            let key = read(hash, &pem.contents).map_err(|error| unusable(&error))?;
             let public = key.public_bytes();
             Ok((Signer::Ec(key), public))
         }
@@ -175,25 +172,14 @@ fn public_bytes(method: SignMethod, pem: &Pem) -> anyhow::Result<PublicBytes> {
     }
 }
 
-fn encoding(method: SignMethod) -> &'static dyn signature::RsaEncoding {
+/// How an RSA method signs, and how it verifies.
+fn rsa(method: SignMethod) -> (&'static dyn signature::RsaEncoding, &'static dyn VerificationAlgorithm) {
     match method {
-        SignMethod::Ps(Hash::Sha256) => &signature::RSA_PSS_SHA256,
-        SignMethod::Ps(Hash::Sha384) => &signature::RSA_PSS_SHA384,
-        SignMethod::Ps(Hash::Sha512) => &signature::RSA_PSS_SHA512,
-        SignMethod::Rs(Hash::Sha384) => &signature::RSA_PKCS1_SHA384,
-        SignMethod::Rs(Hash::Sha512) => &signature::RSA_PKCS1_SHA512,
-        _ => &signature::RSA_PKCS1_SHA256,
-    }
-}
-
-fn verification(method: SignMethod) -> &'static dyn VerificationAlgorithm {
-    match method {
-        SignMethod::Ps(Hash::Sha256) => &signature::RSA_PSS_2048_8192_SHA256,
-        SignMethod::Ps(Hash::Sha384) => &signature::RSA_PSS_2048_8192_SHA384,
-        SignMethod::Ps(Hash::Sha512) => &signature::RSA_PSS_2048_8192_SHA512,
-        SignMethod::Rs(Hash::Sha384) => &signature::RSA_PKCS1_2048_8192_SHA384,
-        SignMethod::Rs(Hash::Sha512) => &signature::RSA_PKCS1_2048_8192_SHA512,
-        SignMethod::EdDsa => &signature::ED25519,
-        _ => &signature::RSA_PKCS1_2048_8192_SHA256,
+        SignMethod::Ps(Hash::Sha256) => (&signature::RSA_PSS_SHA256, &signature::RSA_PSS_2048_8192_SHA256),
+        SignMethod::Ps(Hash::Sha384) => (&signature::RSA_PSS_SHA384, &signature::RSA_PSS_2048_8192_SHA384),
+        SignMethod::Ps(Hash::Sha512) => (&signature::RSA_PSS_SHA512, &signature::RSA_PSS_2048_8192_SHA512),
+        SignMethod::Rs(Hash::Sha384) => (&signature::RSA_PKCS1_SHA384, &signature::RSA_PKCS1_2048_8192_SHA384),
+        SignMethod::Rs(Hash::Sha512) => (&signature::RSA_PKCS1_SHA512, &signature::RSA_PKCS1_2048_8192_SHA512),
+        _ => (&signature::RSA_PKCS1_SHA256, &signature::RSA_PKCS1_2048_8192_SHA256),
     }
 }
