@@ -28,14 +28,6 @@ pub(crate) struct Logins {
     entries: HashMap<Box<str>, Login>,
 }
 
-fn digest(key: &hmac::Key, hash: &[u8], password: &[u8]) -> hmac::Tag {
-    let mut context = hmac::Context::with_key(key);
-    context.update(&(hash.len() as u64).to_be_bytes());
-    context.update(hash);
-    context.update(password);
-    context.sign()
-}
-
 impl Logins {
     /// An empty table with a key of 32 random bytes.
     pub(crate) fn new(key: [u8; 32]) -> Self {
@@ -51,13 +43,8 @@ impl Logins {
             self.entries.remove(name);
             return false;
         }
-        let mut said = Vec::with_capacity(8 + hash.len() + password.len());
-        said.extend_from_slice(&(hash.len() as u64).to_be_bytes());
-        said.extend_from_slice(hash);
-        said.extend_from_slice(password);
-        let known = hmac::verify(&self.key, &said, login.digest.as_ref()).is_ok();
-        said.fill(0);
-        known
+        // `verify` compares in constant time.
+        hmac::verify(&self.key, &self.question(name, Some(hash), password), login.digest.as_ref()).is_ok()
     }
 
     /// What stands for the question whether this is the password of a hash, in a table of questions.
@@ -79,7 +66,8 @@ impl Logins {
                 return;
             }
         }
-        let login = Login { hash: hash.into(), digest: digest(&self.key, hash, password), since: now };
+        let digest = hmac::sign(&self.key, &self.question(name, Some(hash), password));
+        let login = Login { hash: hash.into(), digest, since: now };
         self.entries.insert(name.into(), login);
     }
 }

@@ -190,9 +190,10 @@ impl Passwords {
                 return;
             }
             let text = hash.as_deref().and_then(|hash| std::str::from_utf8(hash).ok());
+            let is_text = text.is_some();
             let matches = bcrypt::verify(password.as_bytes(), text.unwrap_or(&decoy)).unwrap_or(false);
             match hash {
-                Some(hash) if matches && text_is(&hash) => {
+                Some(hash) if matches && is_text => {
                     logins.lock().remember(&name, &hash, password.as_bytes(), Instant::now());
                     check.conclude(true);
                 }
@@ -211,10 +212,6 @@ impl Drop for Passwords {
         drop(self.queue.lines.lock().take());
         self.queue.came.notify_all();
     }
-}
-
-fn text_is(hash: &[u8]) -> bool {
-    std::str::from_utf8(hash).is_ok()
 }
 
 /// A password that is overwritten when it is dropped: as much of it as bcrypt looks at.
