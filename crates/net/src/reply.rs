@@ -31,6 +31,13 @@ pub fn content(content_type: HeaderValue, text: impl Into<Bytes>) -> Response<Re
     response
 }
 
+/// A JSON document with any status.
+pub fn json(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
+    let mut response = content(JSON, text);
+    *response.status_mut() = status;
+    response
+}
+
 /// A failure in words.
 pub fn refusal(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
     let mut response = content(TEXT, text);

@@ -17,7 +17,7 @@ use quorate_net::grpc::room::Room;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::json::{Malformed, Printer, print, status_text};
 use quorate_net::method::{Kind, Method};
-use quorate_net::reply::JSON;
+use quorate_net::reply::{self, JSON};
 use quorate_net::routes;
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_text::json::Escapes;
@@ -185,9 +185,7 @@ fn succeeded<T>(body: T) -> Response<T> {
 
 /// A failure before anything was answered.
 fn refused(status: &Status) -> Response<ReplyBody> {
-    let mut response = Response::new(ReplyBody::Content(status_text(status, Escapes::Required).into()));
-    *response.status_mut() = http_status(status.code);
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    let mut response = reply::json(http_status(status.code), status_text(status, Escapes::Required));
     if status.code == Code::Unauthenticated
         && let Ok(text) = HeaderValue::from_str(&status.message)
     {
@@ -198,10 +196,7 @@ fn refused(status: &Status) -> Response<ReplyBody> {
 
 /// A stream whose first item is a failure.
 fn failed_stream(status: &Status) -> Response<ReplyBody> {
-    let mut response = Response::new(ReplyBody::Content(error_line(status).into()));
-    *response.status_mut() = http_status(status.code);
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
-    response
+    reply::json(http_status(status.code), error_line(status))
 }
 
 fn error_line(status: &Status) -> Vec<u8> {

@@ -13,6 +13,7 @@ use quorate_member::board::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
+use quorate_net::reply;
 use quorate_proto::quoratepb::{V2Change, v2_change};
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
 use std::num::NonZeroUsize;
@@ -274,9 +275,7 @@ fn call_failure(error: CallError) -> Response<ReplyBody> {
 }
 
 fn refuse(status: StatusCode, body: Vec<u8>, index: u64) -> Response<ReplyBody> {
-    let mut response = Response::new(ReplyBody::Content(body.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, JSON);
+    let mut response = reply::json(status, body);
     response.headers_mut().insert(ETCD_INDEX, HeaderValue::from(index));
     response
 }

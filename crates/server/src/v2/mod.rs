@@ -34,7 +34,7 @@ use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::room::{Arriving, NO_ROOM, Room, TOO_SLOW};
 use quorate_net::grpc::status::Status;
-use quorate_net::reply::{self, JSON, TEXT, content, method_not_allowed, not_found, refusal};
+use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusal};
 use quorate_store::v2::{clean, clean_url, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -165,8 +165,7 @@ fn check_method(method: &Method, allowed: &'static str) -> Option<Response<Reply
 }
 
 fn json_content(surface: &ClientSurface, status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
-    let mut response = content(JSON, text);
-    *response.status_mut() = status;
+    let mut response = reply::json(status, text);
     set_cluster_id(surface, &mut response);
     response
 }
@@ -182,9 +181,7 @@ fn plain_message(status: StatusCode, text: &str) -> Response<ReplyBody> {
     let mut body = b"{\"message\":".to_vec();
     json::put_string(&mut body, text.as_bytes());
     body.push(b'}');
-    let mut response = content(JSON, body);
-    *response.status_mut() = status;
-    response
+    reply::json(status, body)
 }
 
 const INSUFFICIENT: &str = "Insufficient credentials";
