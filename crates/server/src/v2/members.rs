@@ -2,9 +2,7 @@
 
 use super::account::field;
 use super::gate::Asker;
-use super::{
-    TEXT, Unread, check_method, collected, json_content, message, method_not_allowed, set_cluster_id, unauthorized,
-};
+use super::{TEXT, Unread, check_method, collected, method_not_allowed, plain_message, set_cluster_id, unauthorized};
 use crate::api::{ClientSurface, cluster};
 use crate::gateway::scan;
 use http::header::CONTENT_TYPE;
@@ -12,7 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
-use quorate_net::reply::content;
+use quorate_net::reply::{self, content};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::error::Error;
 use quorate_text::urls::parse as parse_url;
@@ -24,6 +22,9 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 
 /// All that etcd tells of what it has no words for.
 pub(super) const INTERNAL: &str = "Internal Server Error";
+
+/// The status and the message of a request that fails.
+type Refusal = (StatusCode, String);
 
 /// A member as the API shows it; the order of the fields is part of the answer.
 #[derive(Serialize)]
@@ -72,89 +73,73 @@ pub(super) async fn answer(
     if !asker.may_change(surface).await {
         return unauthorized();
     }
-    let mut response = match *request.method() {
+    let answered = match *request.method() {
         Method::GET => get(surface, name),
         Method::POST => add(surface, request).await,
-        _ if name.is_empty() => method_not_allowed(None),
+        _ if name.is_empty() => Ok(method_not_allowed(None)),
         Method::PUT => update(surface, request, name).await,
         _ => remove(surface, name).await,
     };
+    let mut response = answered.unwrap_or_else(|(status, text)| plain_message(status, &text));
     set_cluster_id(surface, &mut response);
     response
 }
 
-fn get(surface: &ClientSurface, name: &str) -> Response<ReplyBody> {
-    let members = surface.backend.reader().members();
-    let line = |value: serde_json::Result<String>| value.expect("strings are JSON") + "\n";
+/// A document on a line of its own.
+fn line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
+    reply::json(status, serde_json::to_string(document).expect("strings are JSON") + "\n")
+}
+
+fn get(surface: &ClientSurface, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let mut members = surface.backend.reader().members().into_iter();
     match name {
-        "" => {
-            let list = List { members: members.into_iter().map(Shown::from).collect() };
-            json_content(surface, StatusCode::OK, line(serde_json::to_string(&list)))
-        }
+        "" => Ok(line(StatusCode::OK, &List { members: members.map(Shown::from).collect() })),
         "leader" => {
             let leader = surface.backend.status().leader;
-            match members.into_iter().find(|member| member.id == leader) {
-                Some(member) => {
-                    json_content(surface, StatusCode::OK, line(serde_json::to_string(&Shown::from(member))))
-                }
-                None => message(surface, StatusCode::SERVICE_UNAVAILABLE, "During election"),
+            match members.find(|member| member.id == leader) {
+                Some(member) => Ok(line(StatusCode::OK, &Shown::from(member))),
+                None => Err((StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned())),
             }
         }
-        _ => message(surface, StatusCode::NOT_FOUND, "Not found"),
+        _ => Err((StatusCode::NOT_FOUND, "Not found".to_owned())),
     }
 }
 
 /// The id that a path names.
-fn parse_id(name: &str) -> Option<u64> {
+fn parse_id(name: &str) -> Result<u64, Refusal> {
     let digits = Some(name).filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()));
-    u64::from_str_radix(digits?, 16).ok()
+    digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).ok_or_else(|| no_such_member(name))
 }
 
-fn no_such_member(surface: &ClientSurface, name: &str) -> Response<ReplyBody> {
-    message(surface, StatusCode::NOT_FOUND, &format!("No such member: {name}"))
+fn no_such_member(name: &str) -> Refusal {
+    (StatusCode::NOT_FOUND, format!("No such member: {name}"))
 }
 
-async fn add(surface: &ClientSurface, request: Request<Sent>) -> Response<ReplyBody> {
-    let urls = match peer_urls(surface, request).await {
-        Ok(urls) => urls,
-        Err(response) => return response,
-    };
-    match cluster::add(surface, urls, cluster::Standing::Voter).await {
-        Ok((member, _)) => {
-            let shown = serde_json::to_string(&Shown::from(member)).expect("strings are JSON");
-            json_content(surface, StatusCode::CREATED, shown + "\n")
-        }
-        Err(status) => refused(surface, 0, &status),
-    }
+async fn add(surface: &ClientSurface, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
+    let urls = peer_urls(surface, request).await?;
+    let added = cluster::add(surface, urls, cluster::Standing::Voter).await;
+    let (member, _) = added.map_err(|status| refused(0, &status))?;
+    Ok(line(StatusCode::CREATED, &Shown::from(member)))
 }
 
-async fn update(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
-    let Some(id) = parse_id(name) else {
-        return no_such_member(surface, name);
-    };
-    let urls = match peer_urls(surface, request).await {
-        Ok(urls) => urls,
-        Err(response) => return response,
-    };
+async fn update(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let id = parse_id(name)?;
+    let urls = peer_urls(surface, request).await?;
     if surface.backend.reader().is_removed(id) {
-        return message(surface, StatusCode::INTERNAL_SERVER_ERROR, INTERNAL);
+        return Err((StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned()));
     }
-    match cluster::update(surface, id, urls).await {
-        Ok(_) => no_content(),
-        Err(status) => refused(surface, id, &status),
-    }
+    cluster::update(surface, id, urls).await.map_err(|status| refused(id, &status))?;
+    Ok(no_content())
 }
 
-async fn remove(surface: &ClientSurface, name: &str) -> Response<ReplyBody> {
-    let Some(id) = parse_id(name) else {
-        return no_such_member(surface, name);
-    };
+async fn remove(surface: &ClientSurface, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let id = parse_id(name)?;
     match cluster::remove(surface, id).await {
-        Ok(_) => no_content(),
+        Ok(_) => Ok(no_content()),
         Err(_) if surface.backend.reader().is_removed(id) => {
-            message(surface, StatusCode::GONE, &format!("Member permanently removed: {id:x}"))
+            Err((StatusCode::GONE, format!("Member permanently removed: {id:x}")))
         }
-        Err(status) => refused(surface, id, &status),
+        Err(status) => Err(refused(id, &status)),
     }
 }
 
@@ -165,24 +150,24 @@ fn no_content() -> Response<ReplyBody> {
 }
 
 /// Tells a refusal as etcd does: two of them in words, all others as its own failure.
-fn refused(surface: &ClientSurface, id: u64, status: &Status) -> Response<ReplyBody> {
+fn refused(id: u64, status: &Status) -> Refusal {
     let is = |error: Error| Status::from(error).message == status.message;
     if is(Error::PeerUrlExists) {
-        message(surface, StatusCode::CONFLICT, "membership: peerURL exists")
+        (StatusCode::CONFLICT, "membership: peerURL exists".to_owned())
     } else if is(Error::MemberExists) {
-        message(surface, StatusCode::CONFLICT, "membership: ID exists")
+        (StatusCode::CONFLICT, "membership: ID exists".to_owned())
     } else if is(Error::MemberNotFound) {
-        no_such_member(surface, &format!("{id:x}"))
+        no_such_member(&format!("{id:x}"))
     } else {
         tracing::warn!(reason = &*status.message, "v2 response error");
-        message(surface, StatusCode::INTERNAL_SERVER_ERROR, INTERNAL)
+        (StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned())
     }
 }
 
 /// The URLs that a request's body names.
-async fn peer_urls(surface: &ClientSurface, request: Request<Sent>) -> Result<Vec<String>, Response<ReplyBody>> {
+async fn peer_urls(surface: &ClientSurface, request: Request<Sent>) -> Result<Vec<String>, Refusal> {
     let (parts, body) = request.into_parts();
-    let bad = |text: &str| message(surface, StatusCode::BAD_REQUEST, text);
+    let bad = |text: String| (StatusCode::BAD_REQUEST, text);
     let given = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     // As etcd reads it: without its parameters, and in small letters only if it has some.
     let content_type = match given.split_once(';') {
@@ -191,15 +176,15 @@ async fn peer_urls(surface: &ClientSurface, request: Request<Sent>) -> Result<Ve
     };
     if content_type != "application/json" {
         let text = format!("Bad Content-Type {content_type}, accept application/json");
-        return Err(message(surface, StatusCode::UNSUPPORTED_MEDIA_TYPE, &text));
+        return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
     let body = collected(surface, body, BODY_BYTES_MAX).await.map_err(|unread| match unread {
-        Unread::TooLong => bad("http: request body too large"),
-        Unread::Refused(status) => bad(&status.message),
+        Unread::TooLong => bad("http: request body too large".to_owned()),
+        Unread::Refused(status) => bad(status.message.into_owned()),
     })?;
-    let mut urls = read_urls(&body).map_err(|text| bad(&text))?;
+    let mut urls = read_urls(&body).map_err(bad)?;
     for url in &urls {
-        parse_url(url).map_err(|text| bad(&text))?;
+        parse_url(url).map_err(bad)?;
     }
     urls.sort();
     Ok(urls)
