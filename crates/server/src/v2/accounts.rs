@@ -3,12 +3,13 @@
 //! Owns their paths and the order of the steps of a change. Invariant: a document is replaced only as the one that the
 //! change was made from, so that no grant or revocation of somebody else is lost.
 
-use super::account::{GUEST, ROOT, Refused, Role, User};
+use super::account::{GUEST, Malformed, ROOT, Refused, Role, User};
 use super::now_ns;
 use crate::api::ClientSurface;
 use crate::auth::PasswordError;
 use bytes::Bytes;
 use quorate_member::board::CallError;
+use quorate_net::grpc::status::Status;
 use quorate_net::shares::NO_CONNECTION;
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::v2_change::Method;
@@ -20,13 +21,13 @@ const CHANGES_MAX: usize = 8;
 /// Why there is no answer.
 #[derive(Debug)]
 pub(super) enum Failure {
+    /// A request that is malformed, with a text that is its page's own.
+    Request(&'static str),
     /// Told as `auth: …` with a status.
     Refused(u16, String),
     /// The tree's.
     Fault(Fault),
-    /// Of this member or the cluster.
-    Call(CallError),
-    /// Of the threads that hash passwords, or a stored document that cannot be read.
+    /// Of this member, the cluster or the threads that hash passwords, or a stored document that cannot be read.
     Internal(String),
 }
 
@@ -38,7 +39,7 @@ impl From<Refused> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        Self::Call(error)
+        Self::Internal(Status::from(error).message.into_owned())
     }
 }
 
@@ -53,24 +54,49 @@ fn refused(status: u16, text: String) -> Failure {
 }
 
 /// The two kinds of documents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    User,
-    Role,
-}
+trait Document: Sized {
+    /// What messages call it.
+    const NOUN: &str;
+    /// The directory of all documents of the kind.
+    const FOLDER: &[u8];
 
-impl Kind {
-    fn folder(self) -> &'static [u8] {
-        match self {
-            Self::User => b"/2/users",
-            Self::Role => b"/2/roles",
-        }
-    }
+    fn from_stored(text: &[u8]) -> Result<Self, Malformed>;
+    fn to_stored(&self) -> Vec<u8>;
 
     /// A document's path; `None` for what is no name, so that none leads elsewhere.
-    fn path(self, name: &str) -> Option<Vec<u8>> {
+    fn path(name: &str) -> Option<Bytes> {
         let is_name = !name.is_empty() && name != "." && name != ".." && !name.contains('/');
-        is_name.then(|| [self.folder(), b"/", name.as_bytes()].concat())
+        is_name.then(|| [Self::FOLDER, b"/", name.as_bytes()].concat().into())
+    }
+}
+
+impl Document for User {
+    const NOUN: &str = "User";
+    const FOLDER: &[u8] = b"/2/users";
+
+    fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
+        Self::read(text).map(Self::with_root_role)
+    }
+
+    fn to_stored(&self) -> Vec<u8> {
+        let mut document = Vec::new();
+        self.put(&mut document, true);
+        document
+    }
+}
+
+impl Document for Role {
+    const NOUN: &str = "Role";
+    const FOLDER: &[u8] = b"/2/roles";
+
+    fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
+        Self::read(text)
+    }
+
+    fn to_stored(&self) -> Vec<u8> {
+        let mut document = Vec::new();
+        self.put(&mut document);
+        document
     }
 }
 
@@ -85,52 +111,43 @@ impl Accounts<'_> {
     }
 
     /// A file's content and index.
-    fn document(self, path: &[u8]) -> Result<(Bytes, u64), Fault> {
-        let (index, found) = self.0.backend.reader().v2_get(path, false, now_ns(&self.0.backend));
-        let image = found?;
-        let missing = Fault { code: Code::KeyNotFound, cause: path.to_vec(), index };
-        image.value.map(|value| (value, image.modified_index)).ok_or(missing)
+    fn file(self, path: &[u8]) -> Option<(Bytes, u64)> {
+        let (_, found) = self.0.backend.reader().v2_get(path, false, now_ns(&self.0.backend));
+        let image = found.ok()?;
+        Some((image.value?, image.modified_index))
     }
 
-    fn names(self, kind: Kind) -> Vec<String> {
-        let (_, found) = self.0.backend.reader().v2_get(kind.folder(), false, now_ns(&self.0.backend));
+    fn names(self, folder: &[u8]) -> Vec<String> {
+        let (_, found) = self.0.backend.reader().v2_get(folder, false, now_ns(&self.0.backend));
         let children = found.map(|image| image.children).unwrap_or_default();
-        let name = |path: &[u8]| String::from_utf8_lossy(&path[kind.folder().len() + 1..]).into_owned();
+        let name = |path: &[u8]| String::from_utf8_lossy(&path[folder.len() + 1..]).into_owned();
         children.iter().map(|child| name(&child.path)).collect()
     }
 
     /// Ascending.
     pub(super) fn users(self) -> Vec<String> {
-        self.names(Kind::User)
+        self.names(User::FOLDER)
     }
 
     /// Ascending, root's among them.
     pub(super) fn roles(self) -> Vec<String> {
-        let mut names = self.names(Kind::Role);
+        let mut names = self.names(Role::FOLDER);
         names.push(ROOT.to_owned());
         names.sort();
         names
     }
 
-    fn read<T>(self, kind: Kind, name: &str, read: impl Fn(&[u8]) -> Option<T>) -> Result<(T, u64), Failure> {
-        let noun = if kind == Kind::User { "User" } else { "Role" };
-        let unknown = || refused(404, format!("{noun} {name} does not exist."));
-        let (text, index) = kind.path(name).and_then(|path| self.document(&path).ok()).ok_or_else(unknown)?;
-        let broken = || Failure::Internal(format!("the record of {noun} {name} cannot be read"));
-        read(&text).map(|document| (document, index)).ok_or_else(broken)
-    }
-
-    fn user_at(self, name: &str) -> Result<(User, u64), Failure> {
-        self.read(Kind::User, name, |text| User::read(text).ok().map(User::with_root_role))
+    /// A document and the index of its last change.
+    fn read<T: Document>(self, name: &str) -> Result<(T, u64), Failure> {
+        let unknown = || refused(404, format!("{} {name} does not exist.", T::NOUN));
+        let (text, index) = T::path(name).and_then(|path| self.file(&path)).ok_or_else(unknown)?;
+        let broken = |Malformed| Failure::Internal(format!("the record of {} {name} cannot be read", T::NOUN));
+        Ok((T::from_stored(&text).map_err(broken)?, index))
     }
 
     /// A user; root holds root's role.
     pub(super) fn user(self, name: &str) -> Result<User, Failure> {
-        Ok(self.user_at(name)?.0)
-    }
-
-    fn role_at(self, name: &str) -> Result<(Role, u64), Failure> {
-        self.read(Kind::Role, name, |text| Role::read(text).ok())
+        Ok(self.read(name)?.0)
     }
 
     /// A role; root's is always there.
@@ -138,7 +155,7 @@ impl Accounts<'_> {
         if name == ROOT {
             return Ok(Role::root());
         }
-        Ok(self.role_at(name)?.0)
+        Ok(self.read(name)?.0)
     }
 
     async fn propose(self, change: V2Change, method: Method) -> Result<(), Failure> {
@@ -149,10 +166,10 @@ impl Accounts<'_> {
 
     /// What all documents need: as in etcd four changes that count, before the first one.
     async fn prepare(self) -> Result<(), Failure> {
-        if self.document(b"/2/enabled").is_ok() {
+        if self.file(b"/2/enabled").is_some() {
             return Ok(());
         }
-        for path in [SECURITY, Kind::User.folder(), Kind::Role.folder(), b"/2/enabled"] {
+        for path in [SECURITY, User::FOLDER, Role::FOLDER, b"/2/enabled"] {
             let dir = path != b"/2/enabled";
             let value = if dir { Bytes::new() } else { Bytes::from_static(b"false") };
             let path = Bytes::copy_from_slice(path);
@@ -166,49 +183,56 @@ impl Accounts<'_> {
     }
 
     /// Makes a document that is not there.
-    async fn create(self, path: Vec<u8>, document: Vec<u8>) -> Result<(), Failure> {
+    async fn create<T: Document>(self, name: &str, document: &T) -> Result<(), Failure> {
+        let path = T::path(name).ok_or_else(|| refused(400, "Invalid path".to_owned()))?;
         self.prepare().await?;
-        let (path, value) = (path.into(), document.into());
+        let value = document.to_stored().into();
         let change = V2Change { path, value, prev_exist: Some(false), ..V2Change::default() };
-        self.propose(change, Method::Put).await
+        match self.propose(change, Method::Put).await {
+            Err(Failure::Fault(Fault { code: Code::NodeExists, .. })) => {
+                Err(refused(409, format!("{} {name} already exists.", T::NOUN)))
+            }
+            outcome => outcome,
+        }
     }
 
-    /// Replaces the document of an index.
-    async fn replace(self, path: Vec<u8>, document: Vec<u8>, index: u64) -> Result<(), Failure> {
-        self.prepare().await?;
-        let (path, value) = (path.into(), document.into());
-        let change = V2Change { path, value, prev_exist: Some(true), prev_index: index, ..V2Change::default() };
-        self.propose(change, Method::Put).await
+    /// Replaces a document with what `merge` makes of it, and begins again if the document changed meanwhile.
+    async fn update<T: Document>(self, name: &str, merge: impl Fn(&T) -> Result<T, Refused>) -> Result<T, Failure> {
+        for _ in 0..CHANGES_MAX {
+            let (old, prev_index) = self.read(name)?;
+            let new = merge(&old)?;
+            self.prepare().await?;
+            let (path, value) = (T::path(name).unwrap_or_default(), new.to_stored().into());
+            let change = V2Change { path, value, prev_exist: Some(true), prev_index, ..V2Change::default() };
+            match self.propose(change, Method::Put).await {
+                Err(Failure::Fault(Fault { code: Code::TestFailed, .. })) => {}
+                outcome => return outcome.map(|()| new),
+            }
+        }
+        Err(CallError::TimedOut.into())
     }
 
-    async fn delete(self, path: Vec<u8>) -> Result<(), Failure> {
+    /// Removes a document. `unknown`: etcd's words if there is none, which differ between the kinds.
+    async fn delete<T: Document>(self, name: &str, unknown: &str) -> Result<(), Failure> {
+        let unknown = || refused(404, format!("{} {name} {unknown}", T::NOUN));
+        let path = T::path(name).ok_or_else(unknown)?;
         self.prepare().await?;
-        self.propose(V2Change { path: path.into(), prev_exist: Some(true), ..V2Change::default() }, Method::Delete)
-            .await
+        match self.propose(V2Change { path, prev_exist: Some(true), ..V2Change::default() }, Method::Delete).await {
+            Err(Failure::Fault(Fault { code: Code::KeyNotFound, .. })) => Err(unknown()),
+            outcome => outcome,
+        }
     }
 
     /// Makes a user; the password is hashed.
     pub(super) async fn create_user(self, user: User) -> Result<User, Failure> {
-        let user = user.with_root_role();
-        let name = user.name.clone();
+        let mut user = user.with_root_role();
         if user.password.is_empty() {
-            return Err(refused(400, format!("Cannot create user {name} with an empty password")));
+            return Err(refused(400, format!("Cannot create user {} with an empty password", user.name)));
         }
-        let path = Kind::User.path(&name).ok_or_else(|| refused(400, "Invalid path".to_owned()))?;
-        let password = self.0.authenticator.passwords.hash(user.password.clone()).await?;
-        let user = User { password, ..user };
-        let mut document = Vec::new();
-        user.put(&mut document, true);
-        match self.create(path, document).await {
-            Ok(()) => {
-                tracing::info!("user-name" = name, "created a user");
-                Ok(user)
-            }
-            Err(Failure::Fault(Fault { code: Code::NodeExists, .. })) => {
-                Err(refused(409, format!("User {name} already exists.")))
-            }
-            Err(failure) => Err(failure),
-        }
+        user.password = self.0.authenticator.passwords.hash(user.password).await?;
+        self.create(&user.name, &user).await?;
+        tracing::info!("user-name" = user.name, "created a user");
+        Ok(user)
     }
 
     /// Makes a user or, when there is one of that name, changes it: the user, and whether it was made.
@@ -228,21 +252,9 @@ impl Accounts<'_> {
             true => None,
             false => Some(self.0.authenticator.passwords.hash(request.password.clone()).await?),
         };
-        for _ in 0..CHANGES_MAX {
-            let (old, index) = self.user_at(&request.name)?;
-            let new = old.merged(&request, hash.as_deref())?;
-            let (path, mut document) = (Kind::User.path(&new.name).unwrap_or_default(), Vec::new());
-            new.put(&mut document, true);
-            match self.replace(path, document, index).await {
-                Err(Failure::Fault(Fault { code: Code::TestFailed, .. })) => continue,
-                Err(failure) => return Err(failure),
-                Ok(()) => {
-                    tracing::info!("user-name" = new.name, "updated a user");
-                    return Ok(new);
-                }
-            }
-        }
-        Err(Failure::Call(CallError::TimedOut))
+        let user = self.update(&request.name, |old: &User| old.merged(&request, hash.as_deref())).await?;
+        tracing::info!("user-name" = user.name, "updated a user");
+        Ok(user)
     }
 
     /// Removes a user.
@@ -250,15 +262,9 @@ impl Accounts<'_> {
         if name == ROOT && self.enabled() {
             return Err(refused(403, "Cannot delete root user while auth is enabled.".to_owned()));
         }
-        let unknown = || refused(404, format!("User {name} does not exist"));
-        match self.delete(Kind::User.path(name).ok_or_else(unknown)?).await {
-            Err(Failure::Fault(Fault { code: Code::KeyNotFound, .. })) => Err(unknown()),
-            failed @ Err(_) => failed,
-            Ok(()) => {
-                tracing::info!("user-name" = name, "deleted a user");
-                Ok(())
-            }
-        }
+        self.delete::<User>(name, "does not exist").await?;
+        tracing::info!("user-name" = name, "deleted a user");
+        Ok(())
     }
 
     fn not_root(name: &str) -> Result<(), Failure> {
@@ -270,56 +276,27 @@ impl Accounts<'_> {
 
     /// Makes a role.
     pub(super) async fn create_role(self, role: &Role) -> Result<(), Failure> {
-        let name = &role.name;
-        Self::not_root(name)?;
-        let path = Kind::Role.path(name).ok_or_else(|| refused(400, "Invalid path".to_owned()))?;
-        let mut document = Vec::new();
-        role.put(&mut document);
-        match self.create(path, document).await {
-            Err(Failure::Fault(Fault { code: Code::NodeExists, .. })) => {
-                Err(refused(409, format!("Role {name} already exists.")))
-            }
-            failed @ Err(_) => failed,
-            Ok(()) => {
-                tracing::info!("role-name" = name, "created a new role");
-                Ok(())
-            }
-        }
+        Self::not_root(&role.name)?;
+        self.create(&role.name, role).await?;
+        tracing::info!("role-name" = role.name, "created a new role");
+        Ok(())
     }
 
     /// Grants and revokes.
     pub(super) async fn update_role(self, request: &Role) -> Result<Role, Failure> {
         Self::not_root(&request.name)?;
         self.0.backend.read_barrier().await?;
-        for _ in 0..CHANGES_MAX {
-            let (old, index) = self.role_at(&request.name)?;
-            let new = old.merged(request)?;
-            let (path, mut document) = (Kind::Role.path(&new.name).unwrap_or_default(), Vec::new());
-            new.put(&mut document);
-            match self.replace(path, document, index).await {
-                Err(Failure::Fault(Fault { code: Code::TestFailed, .. })) => continue,
-                Err(failure) => return Err(failure),
-                Ok(()) => {
-                    tracing::info!("role-name" = new.name, "updated a new role");
-                    return Ok(new);
-                }
-            }
-        }
-        Err(Failure::Call(CallError::TimedOut))
+        let role = self.update(&request.name, |old: &Role| old.merged(request)).await?;
+        tracing::info!("role-name" = role.name, "updated a new role");
+        Ok(role)
     }
 
     /// Removes a role.
     pub(super) async fn delete_role(self, name: &str) -> Result<(), Failure> {
         Self::not_root(name)?;
-        let unknown = || refused(404, format!("Role {name} doesn't exist."));
-        match self.delete(Kind::Role.path(name).ok_or_else(unknown)?).await {
-            Err(Failure::Fault(Fault { code: Code::KeyNotFound, .. })) => Err(unknown()),
-            failed @ Err(_) => failed,
-            Ok(()) => {
-                tracing::info!("role-name" = name, "delete a new role");
-                Ok(())
-            }
-        }
+        self.delete::<Role>(name, "doesn't exist.").await?;
+        tracing::info!("role-name" = name, "delete a new role");
+        Ok(())
     }
 
     async fn set_enabled(self, enabled: bool) -> Result<(), Failure> {

@@ -6,13 +6,13 @@ use super::gate::Asker;
 use super::json::{put_all, put_string};
 use super::keys::failure as tree_failure;
 use super::members::INTERNAL;
-use super::{check_method, collected, json_content, message, not_found, plain_message, set_cluster_id, unauthorized};
+use super::{check_method, collected, message, not_found, set_cluster_id, unauthorized};
 use crate::api::ClientSurface;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::grpc::status::Status;
+use quorate_net::reply;
 
 /// Bytes of a document at the most.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -26,22 +26,8 @@ enum Page<'a> {
     Enable,
 }
 
-/// A request that is not answered as it asks.
-enum Refusal {
-    /// A status and a text that are this page's own.
-    Request(&'static str),
-    /// What became of it.
-    Failure(Failure),
-}
-
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Self {
-        Self::Failure(failure)
-    }
-}
-
 /// An answer that went well: its status and its line.
-type Told = Result<(StatusCode, Vec<u8>), Refusal>;
+type Told = Result<(StatusCode, Vec<u8>), Failure>;
 
 /// Answers a page; `rest` is what follows `/v2/auth/`.
 pub(super) async fn answer(
@@ -57,7 +43,7 @@ pub(super) async fn answer(
         ("users", "") => Page::Users,
         ("roles", "") => Page::Roles,
         ("users" | "roles", name) if name.contains('/') => {
-            return plain_message(StatusCode::BAD_REQUEST, "Invalid path");
+            return message(StatusCode::BAD_REQUEST, "Invalid path");
         }
         ("users", name) => Page::User(name),
         ("roles", name) => Page::Role(name),
@@ -81,30 +67,23 @@ pub(super) async fn answer(
         Page::User(name) => user(surface, request, name).await,
         Page::Role(name) => role(surface, request, name).await,
     };
-    match told {
-        Ok((status, line)) => json_content(surface, status, line),
-        Err(Refusal::Request(text)) => message(surface, StatusCode::BAD_REQUEST, text),
-        Err(Refusal::Failure(failure)) => refused(surface, failure),
-    }
+    let mut response = told.map_or_else(refused, |(status, line)| reply::json(status, line));
+    set_cluster_id(surface, &mut response);
+    response
 }
 
-fn refused(surface: &ClientSurface, failure: Failure) -> Response<ReplyBody> {
-    let internal = |reason: String| {
-        tracing::warn!(reason, "unexpected v2 response error");
-        message(surface, StatusCode::INTERNAL_SERVER_ERROR, INTERNAL)
-    };
+fn refused(failure: Failure) -> Response<ReplyBody> {
     match failure {
+        Failure::Request(text) => message(StatusCode::BAD_REQUEST, text),
         Failure::Refused(status, text) => {
             let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_REQUEST);
-            message(surface, status, &format!("auth: {text}"))
+            message(status, &format!("auth: {text}"))
         }
-        Failure::Fault(fault) => {
-            let mut response = tree_failure(&fault);
-            set_cluster_id(surface, &mut response);
-            response
+        Failure::Fault(fault) => tree_failure(&fault),
+        Failure::Internal(reason) => {
+            tracing::warn!(reason, "unexpected v2 response error");
+            message(StatusCode::INTERNAL_SERVER_ERROR, INTERNAL)
         }
-        Failure::Call(error) => internal(Status::from(error).message.into_owned()),
-        Failure::Internal(reason) => internal(reason),
     }
 }
 
@@ -156,8 +135,8 @@ fn roles(surface: &ClientSurface) -> Told {
     Ok((StatusCode::OK, out))
 }
 
-async fn body(surface: &ClientSurface, request: Request<Sent>) -> Result<Bytes, Refusal> {
-    collected(surface, request.into_body(), BODY_BYTES_MAX).await.map_err(|_| Refusal::Request(NO_JSON))
+async fn body(surface: &ClientSurface, request: Request<Sent>) -> Result<Bytes, Failure> {
+    collected(surface, request.into_body(), BODY_BYTES_MAX).await.map_err(|_| Failure::Request(NO_JSON))
 }
 
 const NO_JSON: &str = "Invalid JSON in request body.";
@@ -177,14 +156,14 @@ async fn user(surface: &ClientSurface, request: Request<Sent>, name: &str) -> To
         accounts.delete_user(name).await?;
         return Ok((StatusCode::OK, out));
     }
-    let asked = User::read(&body(surface, request).await?).map_err(|Malformed| Refusal::Request(NO_JSON))?;
+    let asked = User::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
-        return Err(Refusal::Request("User JSON name does not match the name in the URL"));
+        return Err(Failure::Request("User JSON name does not match the name in the URL"));
     }
     let is_empty = |list: &List| list.as_ref().is_none_or(Vec::is_empty);
     let (user, created) = if !is_empty(&asked.grant) || !is_empty(&asked.revoke) {
         if !is_empty(&asked.roles) {
-            return Err(Refusal::Request("User JSON contains both roles and grant/revoke"));
+            return Err(Failure::Request("User JSON contains both roles and grant/revoke"));
         }
         (accounts.update_user(asked).await?, false)
     } else if !is_empty(&asked.roles) {
@@ -211,9 +190,9 @@ async fn role(surface: &ClientSurface, request: Request<Sent>, name: &str) -> To
         accounts.delete_role(name).await?;
         return Ok((StatusCode::OK, out));
     }
-    let asked = Role::read(&body(surface, request).await?).map_err(|Malformed| Refusal::Request(NO_JSON))?;
+    let asked = Role::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
-        return Err(Refusal::Request("Role JSON name does not match the name in the URL"));
+        return Err(Failure::Request("Role JSON name does not match the name in the URL"));
     }
     let is_empty = |patterns: &Option<Patterns>| patterns.as_ref().is_none_or(Patterns::is_empty);
     let status = if is_empty(&asked.grant) && is_empty(&asked.revoke) {
@@ -222,7 +201,7 @@ async fn role(surface: &ClientSurface, request: Request<Sent>, name: &str) -> To
         StatusCode::CREATED
     } else {
         if !asked.held.is_empty() {
-            return Err(Refusal::Request("Role JSON contains both permissions and grant/revoke"));
+            return Err(Failure::Request("Role JSON contains both permissions and grant/revoke"));
         }
         accounts.update_role(&asked).await?.put(&mut out);
         StatusCode::OK

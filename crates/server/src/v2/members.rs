@@ -2,7 +2,7 @@
 
 use super::account::field;
 use super::gate::Asker;
-use super::{TEXT, Unread, check_method, collected, method_not_allowed, plain_message, set_cluster_id, unauthorized};
+use super::{TEXT, Unread, check_method, collected, message, method_not_allowed, set_cluster_id, unauthorized};
 use crate::api::{ClientSurface, cluster};
 use crate::gateway::scan;
 use http::header::CONTENT_TYPE;
@@ -80,7 +80,7 @@ pub(super) async fn answer(
         Method::PUT => update(surface, request, name).await,
         _ => remove(surface, name).await,
     };
-    let mut response = answered.unwrap_or_else(|(status, text)| plain_message(status, &text));
+    let mut response = answered.unwrap_or_else(|(status, text)| message(status, &text));
     set_cluster_id(surface, &mut response);
     response
 }

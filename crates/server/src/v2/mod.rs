@@ -164,20 +164,8 @@ fn check_method(method: &Method, allowed: &'static str) -> Option<Response<Reply
     allowed.split(',').all(|name| name != method.as_str()).then(|| method_not_allowed(Some(allowed)))
 }
 
-fn json_content(surface: &ClientSurface, status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
-    let mut response = reply::json(status, text);
-    set_cluster_id(surface, &mut response);
-    response
-}
-
 /// `{"message":…}`, as everything but keys tells its failures.
-fn message(surface: &ClientSurface, status: StatusCode, text: &str) -> Response<ReplyBody> {
-    let mut response = plain_message(status, text);
-    set_cluster_id(surface, &mut response);
-    response
-}
-
-fn plain_message(status: StatusCode, text: &str) -> Response<ReplyBody> {
+fn message(status: StatusCode, text: &str) -> Response<ReplyBody> {
     let mut body = b"{\"message\":".to_vec();
     json::put_string(&mut body, text.as_bytes());
     body.push(b'}');
@@ -188,7 +176,7 @@ const INSUFFICIENT: &str = "Insufficient credentials";
 
 /// As everything but keys tells that somebody may not.
 fn unauthorized() -> Response<ReplyBody> {
-    plain_message(StatusCode::UNAUTHORIZED, INSUFFICIENT)
+    message(StatusCode::UNAUTHORIZED, INSUFFICIENT)
 }
 
 fn set_cluster_id(surface: &ClientSurface, response: &mut Response<ReplyBody>) {

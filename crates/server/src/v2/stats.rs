@@ -1,6 +1,6 @@
 //! `/v2/stats`: what a member counts. A follower's latency is that of the probes that members send each other.
 
-use super::{JSON, check_method, message};
+use super::{JSON, check_method, message, set_cluster_id};
 use crate::api::ClientSurface;
 use http::{Method, Response, StatusCode};
 use quorate_member::metrics::Rate;
@@ -33,7 +33,9 @@ pub(super) fn answer(surface: &ClientSurface, method: &Method, page: Page) -> Re
         Page::Leader => {
             let status = surface.backend.status();
             if status.leader != status.id {
-                return message(surface, StatusCode::FORBIDDEN, "not current leader");
+                let mut response = message(StatusCode::FORBIDDEN, "not current leader");
+                set_cluster_id(surface, &mut response);
+                return response;
             }
             leader(surface)
         }
