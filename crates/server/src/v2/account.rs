@@ -2,7 +2,7 @@
 //!
 //! Owns no state. Invariant: what a document does not grant is denied, and a pattern without a letter grants nothing.
 
-use super::json::{put_all, put_string};
+use super::json;
 use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
@@ -96,31 +96,12 @@ fn patterns(fields: &Map<String, Value>, name: &str) -> Result<Option<Patterns>,
     Ok(Some(Patterns { read: list(kv, "read")?, write: list(kv, "write")? }))
 }
 
-fn put_list(out: &mut Vec<u8>, list: &List) {
-    match list {
-        Some(entries) => put_all(out, entries, |out, entry| put_string(out, entry.as_bytes())),
-        None => out.extend_from_slice(b"null"),
-    }
+fn list_text(list: &List) -> String {
+    list.as_ref().map_or("null".to_owned(), |entries| json::list(entries.iter().map(|entry| json::string(entry))))
 }
 
-/// An empty list is left out.
-fn put_filled_list(out: &mut Vec<u8>, name: &str, list: &List) {
-    if list.as_ref().is_some_and(|entries| !entries.is_empty()) {
-        out.extend_from_slice(format!(",\"{name}\":").as_bytes());
-        put_list(out, list);
-    }
-}
-
-fn put_patterns(out: &mut Vec<u8>, name: &str, patterns: &Patterns) {
-    out.extend_from_slice(format!(",\"{name}\":{{\"kv\":{{\"read\":").as_bytes());
-    put_list(out, &patterns.read);
-    out.extend_from_slice(b",\"write\":");
-    put_list(out, &patterns.write);
-    out.extend_from_slice(b"}}");
-}
-
-fn count(list: &List) -> usize {
-    list.as_ref().map_or(0, Vec::len)
+pub(super) fn is_empty(list: &List) -> bool {
+    list.as_ref().is_none_or(Vec::is_empty)
 }
 
 fn entries(list: &List) -> impl Iterator<Item = &String> {
@@ -134,7 +115,11 @@ impl Patterns {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        count(&self.read) == 0 && count(&self.write) == 0
+        is_empty(&self.read) && is_empty(&self.write)
+    }
+
+    fn text(&self) -> String {
+        format!(r#"{{"kv":{{"read":{},"write":{}}}}}"#, list_text(&self.read), list_text(&self.write))
     }
 
     fn granted(&self, more: &Self) -> Result<Self, Refused> {
@@ -189,16 +174,13 @@ impl Role {
         })
     }
 
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(b"{\"role\":");
-        put_string(out, self.name.as_bytes());
-        put_patterns(out, "permissions", &self.held);
-        for (name, patterns) in [("grant", &self.grant), ("revoke", &self.revoke)] {
-            if let Some(patterns) = patterns {
-                put_patterns(out, name, patterns);
-            }
-        }
-        out.push(b'}');
+    pub(super) fn text(&self) -> String {
+        json::object([
+            ("role", Some(json::string(&self.name))),
+            ("permissions", Some(self.held.text())),
+            ("grant", self.grant.as_ref().map(Patterns::text)),
+            ("revoke", self.revoke.as_ref().map(Patterns::text)),
+        ])
     }
 
     /// With what a request grants and revokes.
@@ -240,18 +222,16 @@ impl User {
     }
 
     /// Without its password unless it is for the store.
-    pub(super) fn put(&self, out: &mut Vec<u8>, with_password: bool) {
-        out.extend_from_slice(b"{\"user\":");
-        put_string(out, self.name.as_bytes());
-        if with_password && !self.password.is_empty() {
-            out.extend_from_slice(b",\"password\":");
-            put_string(out, self.password.as_bytes());
-        }
-        out.extend_from_slice(b",\"roles\":");
-        put_list(out, &self.roles);
-        put_filled_list(out, "grant", &self.grant);
-        put_filled_list(out, "revoke", &self.revoke);
-        out.push(b'}');
+    pub(super) fn text(&self, with_password: bool) -> String {
+        // An empty list is left out.
+        let filled = |list: &List| (!is_empty(list)).then(|| list_text(list));
+        json::object([
+            ("user", Some(json::string(&self.name))),
+            ("password", (with_password && !self.password.is_empty()).then(|| json::string(&self.password))),
+            ("roles", Some(list_text(&self.roles))),
+            ("grant", filled(&self.grant)),
+            ("revoke", filled(&self.revoke)),
+        ])
     }
 
     pub(super) fn holds(&self, role: &str) -> bool {
@@ -302,25 +282,17 @@ impl User {
 mod tests {
     use super::*;
 
-    fn shown(role: &Role) -> String {
-        let mut out = Vec::new();
-        role.put(&mut out);
-        String::from_utf8(out).unwrap()
-    }
-
     #[test]
     fn documents_are_read_and_written_as_go_does() {
         let role = Role::read(br#"{"ROLE":"a<b","permissions":{"kv":{"read":["/x*"]}},"grant":{}} trailing"#).unwrap();
         let want = r#"{"role":"a\u003cb","permissions":{"kv":{"read":["/x*"],"write":null}},"grant":{"kv":{"read":null,"write":null}}}"#;
-        assert_eq!(shown(&role), want);
+        assert_eq!(role.text(), want);
         for refused in [&b""[..], b"[]", b"x", br#"{"role":1}"#, br#"{"permissions":[]}"#, b"{"] {
             assert_eq!(Role::read(refused), Err(Malformed), "{refused:?}");
         }
         assert_eq!(Role::read(b"null"), Ok(Role::default()));
         let user = User { password: "hash".to_owned(), ..User::read(br#"{"user":"u","roles":[]}"#).unwrap() };
-        let (mut stored, mut told) = (Vec::new(), Vec::new());
-        user.put(&mut stored, true);
-        user.put(&mut told, false);
+        let (stored, told) = (user.text(true).into_bytes(), user.text(false).into_bytes());
         assert_eq!(stored, br#"{"user":"u","password":"hash","roles":[]}"#);
         assert_eq!(told, br#"{"user":"u","roles":[]}"#);
         assert_eq!(User::read(&stored), Ok(user));
@@ -354,7 +326,7 @@ mod tests {
         let request = |text: &str| Role::read(text.as_bytes()).unwrap();
         let grant = request(r#"{"role":"r","grant":{"kv":{"read":["/b","/a"]}}}"#);
         let merged = role.merged(&grant).unwrap();
-        assert_eq!(shown(&merged), r#"{"role":"r","permissions":{"kv":{"read":["/a","/b"],"write":[]}}}"#);
+        assert_eq!(merged.text(), r#"{"role":"r","permissions":{"kv":{"read":["/a","/b"],"write":[]}}}"#);
         assert_eq!(merged.merged(&grant).unwrap_err(), (409, "Granting duplicate read permission /b".to_owned()));
         let revoke = request(r#"{"role":"r","revoke":{"kv":{"read":["/a","/none"]}}}"#);
         assert_eq!(merged.merged(&revoke).unwrap().held.read, Some(vec!["/b".to_owned()]));

@@ -61,7 +61,7 @@ trait Document: Sized {
     const FOLDER: &[u8];
 
     fn from_stored(text: &[u8]) -> Result<Self, Malformed>;
-    fn to_stored(&self) -> Vec<u8>;
+    fn to_stored(&self) -> String;
 
     /// A document's path; `None` for what is no name, so that none leads elsewhere.
     fn path(name: &str) -> Option<Bytes> {
@@ -78,10 +78,8 @@ impl Document for User {
         Self::read(text).map(Self::with_root_role)
     }
 
-    fn to_stored(&self) -> Vec<u8> {
-        let mut document = Vec::new();
-        self.put(&mut document, true);
-        document
+    fn to_stored(&self) -> String {
+        self.text(true)
     }
 }
 
@@ -93,10 +91,8 @@ impl Document for Role {
         Self::read(text)
     }
 
-    fn to_stored(&self) -> Vec<u8> {
-        let mut document = Vec::new();
-        self.put(&mut document);
-        document
+    fn to_stored(&self) -> String {
+        self.text()
     }
 }
 

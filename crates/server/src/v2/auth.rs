@@ -1,12 +1,11 @@
 //! `/v2/auth`: users, roles, and whether they count. Requests judged in etcd's order, and their answers.
 
-use super::account::{List, Malformed, Patterns, Role, User};
+use super::account::{Malformed, Patterns, Role, User, is_empty};
 use super::accounts::{Accounts, Failure};
 use super::gate::Asker;
-use super::json::{put_all, put_string};
 use super::keys::failure as tree_failure;
 use super::members::INTERNAL;
-use super::{check_method, collected, message, not_found, set_cluster_id, unauthorized};
+use super::{check_method, collected, json, message, not_found, set_cluster_id, unauthorized};
 use crate::api::ClientSurface;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
@@ -27,7 +26,7 @@ enum Page<'a> {
 }
 
 /// An answer that went well: its status and its line.
-type Told = Result<(StatusCode, Vec<u8>), Failure>;
+type Told = Result<(StatusCode, String), Failure>;
 
 /// Answers a page; `rest` is what follows `/v2/auth/`.
 pub(super) async fn answer(
@@ -94,17 +93,13 @@ async fn enable(surface: &ClientSurface, method: &Method) -> Told {
         Method::PUT => accounts.enable().await.map(|()| String::new())?,
         _ => accounts.disable().await.map(|()| String::new())?,
     };
-    Ok((StatusCode::OK, line.into()))
+    Ok((StatusCode::OK, line))
 }
 
-fn put_user(out: &mut Vec<u8>, user: &User, roles: &[Role]) {
-    out.extend_from_slice(b"{\"user\":");
-    put_string(out, user.name.as_bytes());
-    if !roles.is_empty() {
-        out.extend_from_slice(b",\"roles\":");
-        put_all(out, roles, |out, role| role.put(out));
-    }
-    out.push(b'}');
+/// A user with the documents of its roles.
+fn user_text(user: &User, roles: &[Role]) -> String {
+    let roles = (!roles.is_empty()).then(|| json::list(roles.iter().map(Role::text)));
+    json::object([("user", Some(json::string(&user.name))), ("roles", roles)])
 }
 
 /// All users with their roles; as in etcd, roles that are not there are left out.
@@ -114,25 +109,16 @@ fn users(surface: &ClientSurface) -> Told {
     for name in accounts.users() {
         let user = accounts.user(&name)?;
         let roles: Vec<Role> = user.roles.iter().flatten().filter_map(|role| accounts.role(role).ok()).collect();
-        users.push((user, roles));
+        users.push(user_text(&user, &roles));
     }
-    let mut out = b"{\"users\":".to_vec();
-    if users.is_empty() {
-        out.extend_from_slice(b"null");
-    } else {
-        put_all(&mut out, &users, |out, (user, roles)| put_user(out, user, roles));
-    }
-    out.extend_from_slice(b"}\n");
-    Ok((StatusCode::OK, out))
+    let users = if users.is_empty() { "null".to_owned() } else { json::list(users) };
+    Ok((StatusCode::OK, format!("{{\"users\":{users}}}\n")))
 }
 
 fn roles(surface: &ClientSurface) -> Told {
     let accounts = Accounts(surface);
     let roles: Vec<Role> = accounts.roles().iter().map(|name| accounts.role(name)).collect::<Result<_, _>>()?;
-    let mut out = b"{\"roles\":".to_vec();
-    put_all(&mut out, &roles, |out, role| role.put(out));
-    out.extend_from_slice(b"}\n");
-    Ok((StatusCode::OK, out))
+    Ok((StatusCode::OK, format!("{{\"roles\":{}}}\n", json::list(roles.iter().map(Role::text)))))
 }
 
 async fn body(surface: &ClientSurface, request: Request<Sent>) -> Result<Bytes, Failure> {
@@ -144,23 +130,19 @@ const NO_JSON: &str = "Invalid JSON in request body.";
 async fn user(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Told {
     let accounts = Accounts(surface);
     let method = request.method().clone();
-    let mut out = Vec::new();
     if method == Method::GET {
         let user = accounts.user(name)?;
         let roles: Vec<Role> = user.roles.iter().flatten().map(|role| accounts.role(role)).collect::<Result<_, _>>()?;
-        put_user(&mut out, &user, &roles);
-        out.push(b'\n');
-        return Ok((StatusCode::OK, out));
+        return Ok((StatusCode::OK, user_text(&user, &roles) + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_user(name).await?;
-        return Ok((StatusCode::OK, out));
+        return Ok((StatusCode::OK, String::new()));
     }
     let asked = User::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
         return Err(Failure::Request("User JSON name does not match the name in the URL"));
     }
-    let is_empty = |list: &List| list.as_ref().is_none_or(Vec::is_empty);
     let (user, created) = if !is_empty(&asked.grant) || !is_empty(&asked.revoke) {
         if !is_empty(&asked.roles) {
             return Err(Failure::Request("User JSON contains both roles and grant/revoke"));
@@ -172,40 +154,30 @@ async fn user(surface: &ClientSurface, request: Request<Sent>, name: &str) -> To
     } else {
         accounts.create_or_update_user(asked).await?
     };
-    user.put(&mut out, false);
-    out.push(b'\n');
-    Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, out))
+    Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, user.text(false) + "\n"))
 }
 
 async fn role(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Told {
     let accounts = Accounts(surface);
     let method = request.method().clone();
-    let mut out = Vec::new();
     if method == Method::GET {
-        accounts.role(name)?.put(&mut out);
-        out.push(b'\n');
-        return Ok((StatusCode::OK, out));
+        return Ok((StatusCode::OK, accounts.role(name)?.text() + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_role(name).await?;
-        return Ok((StatusCode::OK, out));
+        return Ok((StatusCode::OK, String::new()));
     }
     let asked = Role::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
         return Err(Failure::Request("Role JSON name does not match the name in the URL"));
     }
     let is_empty = |patterns: &Option<Patterns>| patterns.as_ref().is_none_or(Patterns::is_empty);
-    let status = if is_empty(&asked.grant) && is_empty(&asked.revoke) {
+    if is_empty(&asked.grant) && is_empty(&asked.revoke) {
         accounts.create_role(&asked).await?;
-        asked.put(&mut out);
-        StatusCode::CREATED
-    } else {
-        if !asked.held.is_empty() {
-            return Err(Failure::Request("Role JSON contains both permissions and grant/revoke"));
-        }
-        accounts.update_role(&asked).await?.put(&mut out);
-        StatusCode::OK
-    };
-    out.push(b'\n');
-    Ok((status, out))
+        return Ok((StatusCode::CREATED, asked.text() + "\n"));
+    }
+    if !asked.held.is_empty() {
+        return Err(Failure::Request("Role JSON contains both permissions and grant/revoke"));
+    }
+    Ok((StatusCode::OK, accounts.update_role(&asked).await?.text() + "\n"))
 }

@@ -96,7 +96,8 @@ fn unescape(text: &[u8], is_query: bool) -> Result<Vec<u8>, String> {
         return Ok(text.to_vec());
     }
     if let Some(wrong) = wrong_escape(text) {
-        return Err(format!("invalid URL escape {}", super::json::quoted(&String::from_utf8_lossy(wrong))));
+        // Quoted as Go's `%q` writes plain text.
+        return Err(format!("invalid URL escape {:?}", String::from_utf8_lossy(wrong)));
     }
     let spaced: Vec<u8> = text.iter().map(|&byte| if is_query && byte == b'+' { b' ' } else { byte }).collect();
     Ok(percent_decode(&spaced).collect())

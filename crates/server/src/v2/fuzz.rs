@@ -36,8 +36,7 @@ fn roles_are_refused_or_read_as_they_are_written() {
     for seed in 0..20_000 {
         let Ok(role) = Role::read(&damaged(seed, &ROLES)) else { continue };
         taken += 1;
-        let mut written = Vec::new();
-        role.put(&mut written);
+        let written = role.text().into_bytes();
         assert_eq!(Role::read(&written).as_ref(), Ok(&role), "seed {seed}");
         drop(known.merged(&Role { name: known.name.clone(), ..role.clone() }));
         role.allows(b"/a/b", false, true);
@@ -56,8 +55,7 @@ fn users_are_refused_or_read_as_they_are_written() {
         for list in [&mut user.grant, &mut user.revoke] {
             list.take_if(|entries| entries.is_empty());
         }
-        let mut written = Vec::new();
-        user.put(&mut written, true);
+        let written = user.text(true).into_bytes();
         assert_eq!(User::read(&written).as_ref(), Ok(&user), "seed {seed}");
         drop(known.merged(&User { name: known.name.clone(), ..user }, None));
     }

@@ -1,4 +1,4 @@
-//! Answers about keys as Go writes JSON: the order of the fields, what is left out, and what is escaped.
+//! Answers of the v2 API as Go writes JSON: the order of the fields, what is left out, and what is escaped.
 
 use bytes::Bytes;
 use quorate_store::v2::{Event, Fault, Image, KEYS};
@@ -7,13 +7,8 @@ use quorate_text::time_text;
 use std::io::Write as _;
 
 /// A string as etcd 3.4 writes it.
-pub(super) fn put_string(out: &mut Vec<u8>, text: &[u8]) {
+fn put_string(out: &mut Vec<u8>, text: &[u8]) {
     quorate_text::json::put_string(out, text, Escapes::OldGo);
-}
-
-/// A string as Go's `%q` writes plain text.
-pub(super) fn quoted(text: &str) -> String {
-    format!("{text:?}")
 }
 
 /// What clients see of a path.
@@ -60,7 +55,11 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
     }
     if !image.children.is_empty() {
         field(out, "nodes");
-        put_all(out, &image.children, put_image);
+        for (position, child) in image.children.iter().enumerate() {
+            out.push(if position == 0 { b'[' } else { b',' });
+            put_image(out, child);
+        }
+        out.push(b']');
     }
     for (name, index) in [("modifiedIndex", image.modified_index), ("createdIndex", image.created_index)] {
         if index != 0 {
@@ -115,16 +114,22 @@ pub(super) fn cause(fault: &Fault) -> &[u8] {
     shown(&fault.cause)
 }
 
-/// Writes a list with commas.
-pub(super) fn put_all<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
-    out.push(b'[');
-    for (position, item) in items.iter().enumerate() {
-        if position > 0 {
-            out.push(b',');
-        }
-        put(out, item);
-    }
-    out.push(b']');
+/// A string, for [`list`] and [`object`]. These three copy their parts, so answers about keys do without them.
+pub(super) fn string(text: &str) -> String {
+    let mut out = Vec::new();
+    put_string(&mut out, text.as_bytes());
+    String::from_utf8(out).expect("JSON is UTF-8")
+}
+
+/// A list of values that are JSON already.
+pub(super) fn list(items: impl IntoIterator<Item = String>) -> String {
+    format!("[{}]", Vec::from_iter(items).join(","))
+}
+
+/// An object of values that are JSON already, in this order. Fields without a value are left out.
+pub(super) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, Option<String>)>) -> String {
+    let fields = fields.into_iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value?)));
+    format!("{{{}}}", Vec::from_iter(fields).join(","))
 }
 
 #[cfg(test)]

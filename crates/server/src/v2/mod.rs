@@ -166,10 +166,7 @@ fn check_method(method: &Method, allowed: &'static str) -> Option<Response<Reply
 
 /// `{"message":…}`, as everything but keys tells its failures.
 fn message(status: StatusCode, text: &str) -> Response<ReplyBody> {
-    let mut body = b"{\"message\":".to_vec();
-    json::put_string(&mut body, text.as_bytes());
-    body.push(b'}');
-    reply::json(status, body)
+    reply::json(status, json::object([("message", Some(json::string(text)))]))
 }
 
 const INSUFFICIENT: &str = "Insufficient credentials";

@@ -1,6 +1,6 @@
 //! `/v2/stats`: what a member counts. A follower's latency is that of the probes that members send each other.
 
-use super::{JSON, check_method, message, set_cluster_id};
+use super::{JSON, check_method, json, message, set_cluster_id};
 use crate::api::ClientSurface;
 use http::{Method, Response, StatusCode};
 use quorate_member::metrics::Rate;
@@ -119,6 +119,5 @@ fn store(surface: &ClientSurface) -> String {
         ("expireCount", counts.expire_count),
         ("watchers", counts.watchers),
     ];
-    let fields: Vec<String> = fields.iter().map(|(name, count)| format!("\"{name}\":{count}")).collect();
-    format!("{{{}}}", fields.join(","))
+    json::object(fields.map(|(name, count)| (name, Some(count.to_string()))))
 }
