@@ -70,31 +70,18 @@ fn refused(credentials: Option<&Credentials>) -> Status {
 impl Call {
     /// The client, as of this moment: to be asked for after waiting for a linearizable read.
     pub(super) async fn client(&self) -> Result<Client, Status> {
-        let who = if self.surface.backend.reader().auth_enabled() {
-            // Boxed, so that a call's future does not hold what it needs with auth on.
-            Box::pin(self.identify()).await?
-        } else {
-            self.judged.store(true, Relaxed);
-            Who::Unasked
-        };
-        Ok(self.client_who(who))
+        if let Some(client) = self.client_at_once() {
+            return client;
+        }
+        // The token is of a log-in that this member has not heard of yet. Boxed, so that a call's future does not hold what it
+        // needs with auth on.
+        Box::pin(self.surface.backend.read_barrier()).await?;
+        let credentials = self.credentials.as_deref();
+        Ok(self.client_who(identify(&self.surface, credentials).map_err(|_| refused(credentials))?))
     }
 
     fn client_who(&self, who: Who) -> Client {
         Client { surface: self.surface.clone(), connection: self.connection, who }
-    }
-
-    async fn identify(&self) -> Result<Who, Status> {
-        self.judged.store(true, Relaxed);
-        match identify(&self.surface, self.credentials.as_deref()) {
-            Err(Unidentified::Ahead) => {
-                // The token is of a log-in that this member has not heard of yet.
-                self.surface.backend.read_barrier().await?;
-                identify(&self.surface, self.credentials.as_deref())
-            }
-            known => known,
-        }
-        .map_err(|_| refused(self.credentials.as_deref()))
     }
 
     /// As [`Self::client`], without waiting. `None`: this member is behind the client's token, and must catch up first.
