@@ -71,33 +71,24 @@ fn check_operations(request: &TxnRequest, operations_max: usize) -> Result<(), S
     Ok(())
 }
 
+/// Whether any range, put or deletion of a transaction passes `test`, in either branch and however deep it is nested.
+fn any_operation(request: &TxnRequest, test: fn(&Request) -> bool) -> bool {
+    request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
+        Some(Request::RequestTxn(txn)) => any_operation(txn, test),
+        other => other.as_ref().is_some_and(test),
+    })
+}
+
 /// Whether a transaction can change anything: one that can't is a read.
 pub(super) fn writes_nothing(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).all(|operation| match &operation.request {
-        Some(Request::RequestRange(_)) | None => true,
-        Some(Request::RequestTxn(txn)) => writes_nothing(txn),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => false,
-    })
+    !any_operation(request, |operation| matches!(operation, Request::RequestPut(_) | Request::RequestDeleteRange(_)))
 }
 
 /// Whether a transaction that writes nothing is content with this member's own copy: it has ranges, and all of them are
 /// serializable.
 pub(super) fn reads_own_copy(request: &TxnRequest) -> bool {
-    fn each_range(request: &TxnRequest, look: &mut impl FnMut(&RangeRequest)) {
-        for operation in request.success.iter().chain(&request.failure) {
-            match &operation.request {
-                Some(Request::RequestRange(range)) => look(range),
-                Some(Request::RequestTxn(txn)) => each_range(txn, look),
-                Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => {}
-            }
-        }
-    }
-    let (mut ranges, mut serializable) = (0usize, 0usize);
-    each_range(request, &mut |range| {
-        ranges += 1;
-        serializable += usize::from(range.serializable);
-    });
-    ranges > 0 && ranges == serializable
+    any_operation(request, |operation| matches!(operation, Request::RequestRange(_)))
+        && !any_operation(request, |operation| matches!(operation, Request::RequestRange(range) if !range.serializable))
 }
 
 /// Bytes of a command around its operation: its id, the operation's tag.
