@@ -2,6 +2,7 @@
 
 use super::media;
 use http::Method;
+use quorate_text::parse_bool;
 use quorate_text::percent::{PATH, percent_decode, percent_encode, wrong_escape};
 
 /// The media type of a body that is a form.
@@ -58,12 +59,8 @@ impl Form {
 
     /// A switch; `None` when it is not there.
     pub(super) fn switch(&self, name: &str) -> Result<Option<bool>, ()> {
-        match self.get(name) {
-            None => Ok(None),
-            Some(b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True") => Ok(Some(true)),
-            Some(b"0" | b"f" | b"F" | b"FALSE" | b"false" | b"False") => Ok(Some(false)),
-            Some(_) => Err(()),
-        }
+        let Some(value) = self.get(name) else { return Ok(None) };
+        parse_bool(std::str::from_utf8(value).map_err(drop)?).map(Some).map_err(drop)
     }
 }
 

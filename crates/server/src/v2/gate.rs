@@ -83,11 +83,6 @@ impl Asker {
         }
     }
 
-    /// Whether it is v3's root.
-    async fn is_v3_root(&self, surface: &ClientSurface) -> bool {
-        self.v3_root(surface).await.is_some()
-    }
-
     /// The name that proves to be v3's root.
     async fn v3_root(&self, surface: &ClientSurface) -> Option<&str> {
         let view = surface.backend.reader().auth();
@@ -104,20 +99,19 @@ impl Asker {
             }
         };
         // Of the users as they were when the password was checked: whoever changed since then has to ask again.
-        let caller = Caller { user: name.to_owned(), auth_revision: view.revision(), cluster: false };
-        surface.backend.reader().authorize(Some(&caller), Act::AuthChange).is_ok().then_some(name)
+        is_v3_root(surface, name, view.revision()).then_some(name)
     }
 
     /// What holds while v2 auth is off.
     async fn v3_allows(&self, surface: &ClientSurface) -> bool {
         // In a box, as below: who has no users does not pay for the room that a log-in takes.
-        !surface.backend.reader().auth_enabled() || Box::pin(self.is_v3_root(surface)).await
+        !surface.backend.reader().auth_enabled() || Box::pin(self.v3_root(surface)).await.is_some()
     }
 
     /// Whether a page may be asked that v2's rules leave to everybody.
     pub(super) async fn may_look(&self, surface: &ClientSurface) -> bool {
         // Asked in this order, so that pages count as no reads of the tree while v3's auth is off.
-        !surface.backend.reader().auth_enabled() || Accounts(surface).enabled() || self.is_v3_root(surface).await
+        !surface.backend.reader().auth_enabled() || Accounts(surface).enabled() || self.v3_root(surface).await.is_some()
     }
 
     /// Whether users, roles and members may be looked at and changed.
@@ -157,6 +151,12 @@ impl Asker {
     }
 }
 
+/// Whether a user whose identity was proven at `auth_revision` is v3's root.
+fn is_v3_root(surface: &ClientSurface, name: &str, auth_revision: u64) -> bool {
+    let caller = Caller { user: name.to_owned(), auth_revision, cluster: false };
+    surface.backend.reader().authorize(Some(&caller), Act::AuthChange).is_ok()
+}
+
 fn user_may_use(accounts: Accounts<'_>, user: &User, key: &[u8], writes: bool, recursive: bool) -> bool {
     let mut roles = user.roles.iter().flatten();
     roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
@@ -193,10 +193,7 @@ impl Admitted {
         }
         match self {
             _ if !reader.auth_enabled() => true,
-            Self::V3Root(name) => {
-                let caller = Caller { user: name.to_string(), auth_revision: u64::MAX, cluster: false };
-                reader.authorize(Some(&caller), Act::AuthChange).is_ok()
-            }
+            Self::V3Root(name) => is_v3_root(surface, name, u64::MAX),
             Self::Anybody | Self::User(_) => false,
         }
     }
