@@ -8,8 +8,7 @@ use http::{Response, StatusCode};
 use quorate_member::board::CallError;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
-use quorate_net::reply::TEXT;
-use quorate_net::reply::{content, refusal};
+use quorate_net::reply::{TEXT, content, refusal};
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
 use serde_json::json;
@@ -80,7 +79,7 @@ const DATA_CORRUPTION: &str = "data_corruption";
 const NON_LEARNER: &str = "non_learner";
 
 impl Probe {
-    /// The page's name in metrics.
+    /// The page's name in its path and in metrics.
     fn name(self) -> &'static str {
         match self {
             Self::Live => "livez",
@@ -97,17 +96,11 @@ impl Probe {
 
     /// The page and, when the path names one, its only check: `/readyz`, `/readyz/non_learner`.
     pub(super) fn find(path: &str) -> Option<(Self, Option<&'static str>)> {
-        for (probe, page) in [(Self::Live, "/livez"), (Self::Ready, "/readyz")] {
-            match path.strip_prefix(page) {
-                Some("") => return Some((probe, None)),
-                Some(rest) => {
-                    let wanted = rest.strip_prefix('/')?;
-                    return probe.checks().iter().find(|&&check| check == wanted).map(|&check| (probe, Some(check)));
-                }
-                None => {}
-            }
-        }
-        None
+        let path = path.strip_prefix('/')?;
+        let (page, wanted) = path.split_once('/').map_or((path, None), |(page, wanted)| (page, Some(wanted)));
+        let probe = [Self::Live, Self::Ready].into_iter().find(|probe| probe.name() == page)?;
+        let Some(wanted) = wanted else { return Some((probe, None)) };
+        probe.checks().iter().find(|&&check| check == wanted).map(|&check| (probe, Some(check)))
     }
 }
 
@@ -184,10 +177,7 @@ fn concerning(surface: &ClientSurface) -> Vec<AlarmMember> {
 
 fn serializable_read(surface: &ClientSurface) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), limit: 1, serializable: true, ..Default::default() };
-    match surface.backend.reader().range(&request) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(error.to_string()),
-    }
+    surface.backend.reader().range(&request).map(drop).map_err(|error| error.to_string())
 }
 
 /// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy.
