@@ -5,17 +5,37 @@
 //! (values are then lengths only) and writes them. Invariant: a tree's shape depends on the lengths of keys and values and
 //! on the keys that begin pages, so both runs give the same places.
 
-use super::page::{ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEAD_BYTES, Head, PAGE_BYTES};
+use super::page::{
+    BUCKET_BYTES, ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEAD_BYTES, Head, PAGE_BYTES,
+};
+use bytes::{Buf, BufMut};
 
 /// A bucket whose pairs fit this lies in its parent's value, as bbolt does it; bytes.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 
 /// Where pages go.
-pub(super) enum Pages<'a> {
-    /// Nowhere: only their number counts.
-    Counted,
-    /// Behind what is there.
-    Written(&'a mut Vec<u8>),
+pub(super) struct Pages {
+    /// The first place that no page has.
+    pub(super) next: u64,
+    /// Whether pages are written. Otherwise only their number counts.
+    pub(super) is_written: bool,
+    /// Written pages go behind what is here.
+    pub(super) out: Vec<u8>,
+}
+
+impl Pages {
+    /// Gives a page its place.
+    fn place(&mut self, page: &GrowingPage) -> u64 {
+        let (id, places) = (self.next, page.bytes().div_ceil(PAGE_BYTES));
+        self.next += places as u64;
+        if self.is_written {
+            let start = self.out.len();
+            page.write(id, places as u32 - 1, &mut self.out);
+            debug_assert_eq!(self.out.len() - start, page.bytes(), "a page is as long as it was counted");
+            self.out.resize(start + places * PAGE_BYTES, 0);
+        }
+        id
+    }
 }
 
 /// What an element's second part is.
@@ -27,6 +47,8 @@ pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
     /// The value that a bucket is.
     Bucket(&'a [u8]),
+    /// The page below a branch. Its number is a part of the element, so it has no length.
+    Child(u64),
 }
 
 impl Value<'_> {
@@ -34,69 +56,66 @@ impl Value<'_> {
         match self {
             Self::Length(length) => *length,
             Self::Bytes(bytes) | Self::Bucket(bytes) => bytes.len(),
+            Self::Child(_) => 0,
         }
     }
 }
 
-/// Where a finished tree is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Root {
-    /// A page of its own.
-    Page(u64),
-    /// In the parent's value: a leaf page, whole.
-    Inline(Vec<u8>),
+enum Element {
+    Leaf { flags: u32, key_bytes: u32, value_bytes: u32 },
+    Branch { key_bytes: u32, child: u64 },
 }
 
-struct LeafElement {
-    flags: u32,
-    key_bytes: u32,
-    value_bytes: u32,
-    offset: u32,
-}
-
-/// A leaf page that grows.
+/// A leaf or branch page that grows.
 #[derive(Default)]
-struct Leaf {
+struct GrowingPage {
     first_key: Vec<u8>,
-    elements: Vec<LeafElement>,
-    /// Keys and values, one behind the other; empty when pages are only counted.
+    /// Each with the offset of its key in `bodies`.
+    elements: Vec<(usize, Element)>,
+    /// Keys and values, one behind the other; incomplete when pages are only counted.
     bodies: Vec<u8>,
     body_bytes: usize,
 }
 
-impl Leaf {
+impl GrowingPage {
     fn bytes(&self) -> usize {
         HEAD_BYTES + self.elements.len() * ELEMENT_BYTES + self.body_bytes
     }
 
     fn push(&mut self, key: &[u8], value: Value<'_>) {
         if self.elements.is_empty() {
-            self.first_key.clear();
-            self.first_key.extend_from_slice(key);
+            key.clone_into(&mut self.first_key);
         }
-        self.elements.push(LeafElement {
-            flags: if matches!(value, Value::Bucket(_)) { ELEMENT_IS_BUCKET } else { 0 },
-            key_bytes: key.len() as u32,
-            value_bytes: value.len() as u32,
-            offset: self.body_bytes as u32,
-        });
+        let (key_bytes, value_bytes) = (key.len() as u32, value.len() as u32);
+        let element = match value {
+            Value::Length(_) | Value::Bytes(_) => Element::Leaf { flags: 0, key_bytes, value_bytes },
+            Value::Bucket(_) => Element::Leaf { flags: ELEMENT_IS_BUCKET, key_bytes, value_bytes },
+            Value::Child(child) => Element::Branch { key_bytes, child },
+        };
+        self.elements.push((self.body_bytes, element));
         self.body_bytes += key.len() + value.len();
         match value {
             Value::Length(_) => {}
-            Value::Bytes(bytes) | Value::Bucket(bytes) => {
-                self.bodies.extend_from_slice(key);
-                self.bodies.extend_from_slice(bytes);
-            }
+            Value::Child(_) => self.bodies.extend_from_slice(key),
+            Value::Bytes(bytes) | Value::Bucket(bytes) => self.bodies.put(key.chain(bytes)),
         }
     }
 
     fn write(&self, id: u64, overflow: u32, out: &mut Vec<u8>) {
         let count = self.elements.len();
-        Head { id, flags: FLAG_LEAF, count: count as u16, overflow }.write(out);
-        for (position, element) in self.elements.iter().enumerate() {
-            let place = ((count - position) * ELEMENT_BYTES) as u32 + element.offset;
-            for number in [element.flags, place, element.key_bytes, element.value_bytes] {
-                out.extend_from_slice(&number.to_le_bytes());
+        let flags = if let [(_, Element::Branch { .. }), ..] = self.elements[..] { FLAG_BRANCH } else { FLAG_LEAF };
+        Head { id, flags, count: count as u16, overflow }.write(out);
+        for (position, (offset, element)) in self.elements.iter().enumerate() {
+            let place = ((count - position) * ELEMENT_BYTES + offset) as u32;
+            match *element {
+                Element::Leaf { flags, key_bytes, value_bytes } => {
+                    out.put_slice([flags, place, key_bytes, value_bytes].map(u32::to_le_bytes).as_flattened());
+                }
+                Element::Branch { key_bytes, child } => {
+                    out.put_u32_le(place);
+                    out.put_u32_le(key_bytes);
+                    out.put_u64_le(child);
+                }
             }
         }
         out.extend_from_slice(&self.bodies);
@@ -109,126 +128,68 @@ impl Leaf {
     }
 }
 
-/// A branch page that grows.
-#[derive(Default)]
-struct Branch {
-    children: Vec<(Vec<u8>, u64)>,
-    key_bytes: usize,
-}
-
-impl Branch {
-    fn bytes(&self) -> usize {
-        HEAD_BYTES + self.children.len() * ELEMENT_BYTES + self.key_bytes
-    }
-
-    fn write(&self, id: u64, overflow: u32, out: &mut Vec<u8>) {
-        let count = self.children.len();
-        Head { id, flags: FLAG_BRANCH, count: count as u16, overflow }.write(out);
-        let mut offset = 0;
-        for (position, (key, child)) in self.children.iter().enumerate() {
-            let place = ((count - position) * ELEMENT_BYTES + offset) as u32;
-            out.extend_from_slice(&place.to_le_bytes());
-            out.extend_from_slice(&(key.len() as u32).to_le_bytes());
-            out.extend_from_slice(&child.to_le_bytes());
-            offset += key.len();
-        }
-        self.children.iter().for_each(|(key, _)| out.extend_from_slice(key));
-    }
-}
-
 /// A tree under construction.
-#[derive(Default)]
 pub(super) struct Tree {
-    leaf: Leaf,
-    /// Level by level, upwards.
-    branches: Vec<Branch>,
+    /// Level by level, upwards: the leaf, then the branches.
+    levels: Vec<GrowingPage>,
 }
 
-/// Places that a page of so many bytes takes beside its first.
-fn overflow(bytes: usize) -> u32 {
-    (bytes.div_ceil(PAGE_BYTES) - 1) as u32
-}
-
-/// Gives a page its place.
-fn place(next_page: &mut u64, bytes: usize, out: &mut Pages<'_>, write: impl FnOnce(u64, u32, &mut Vec<u8>)) -> u64 {
-    let (id, overflow) = (*next_page, overflow(bytes));
-    *next_page += 1 + u64::from(overflow);
-    if let Pages::Written(out) = out {
-        let start = out.len();
-        write(id, overflow, out);
-        debug_assert_eq!(out.len() - start, bytes, "a page is as long as it was counted");
-        out.resize(start + bytes.next_multiple_of(PAGE_BYTES), 0);
+impl Default for Tree {
+    fn default() -> Self {
+        Self { levels: vec![GrowingPage::default()] }
     }
-    id
 }
 
 impl Tree {
     /// Adds a pair, whose key is above all others.
-    pub(super) fn push(&mut self, key: &[u8], value: Value<'_>, next_page: &mut u64, out: &mut Pages<'_>) {
-        let bytes = ELEMENT_BYTES + key.len() + value.len();
-        if !self.leaf.elements.is_empty() && self.leaf.bytes() + bytes > PAGE_BYTES {
-            self.end_leaf(next_page, out);
-        }
-        self.leaf.push(key, value);
+    pub(super) fn push(&mut self, key: &[u8], value: Value<'_>, pages: &mut Pages) {
+        self.push_at(0, key, value, pages);
     }
 
-    fn end_leaf(&mut self, next_page: &mut u64, out: &mut Pages<'_>) {
-        let leaf = &self.leaf;
-        let id = place(next_page, leaf.bytes(), out, |id, overflow, out| leaf.write(id, overflow, out));
-        let first_key = std::mem::take(&mut self.leaf.first_key);
-        self.leaf.clear();
-        self.add_child(0, first_key, id, next_page, out);
-    }
-
-    fn add_child(&mut self, level: usize, key: Vec<u8>, child: u64, next_page: &mut u64, out: &mut Pages<'_>) {
-        if self.branches.len() == level {
-            self.branches.push(Branch::default());
-        }
-        let branch = &self.branches[level];
-        let is_full = branch.bytes() + ELEMENT_BYTES + key.len() > PAGE_BYTES;
+    fn push_at(&mut self, level: usize, key: &[u8], value: Value<'_>, pages: &mut Pages) {
+        let page = &self.levels[level];
+        let is_full = page.bytes() + ELEMENT_BYTES + key.len() + value.len() > PAGE_BYTES;
         // Two children at the least: else a tree of long keys would never become narrower upwards.
-        if branch.children.len() >= 2 && is_full {
-            self.end_branch(level, next_page, out);
+        let elements_min = if level == 0 { 1 } else { 2 };
+        if is_full && page.elements.len() >= elements_min {
+            self.end_page(level, pages);
         }
-        let branch = &mut self.branches[level];
-        branch.key_bytes += key.len();
-        branch.children.push((key, child));
+        self.levels[level].push(key, value);
     }
 
-    fn end_branch(&mut self, level: usize, next_page: &mut u64, out: &mut Pages<'_>) {
-        let branch = std::mem::take(&mut self.branches[level]);
-        let id = place(next_page, branch.bytes(), out, |id, overflow, out| branch.write(id, overflow, out));
-        let first_key = branch.children.into_iter().next().map(|(key, _)| key).unwrap_or_default();
-        self.add_child(level + 1, first_key, id, next_page, out);
+    /// Places the page of a level, and adds it to the branch above.
+    fn end_page(&mut self, level: usize, pages: &mut Pages) {
+        let page = &mut self.levels[level];
+        let (id, first_key) = (pages.place(page), std::mem::take(&mut page.first_key));
+        page.clear();
+        if level + 1 == self.levels.len() {
+            self.levels.push(GrowingPage::default());
+        }
+        self.push_at(level + 1, &first_key, Value::Child(id), pages);
     }
 
-    /// Ends the tree of a bucket: a small one lies in its parent.
-    pub(super) fn finish_bucket(self, next_page: &mut u64, out: &mut Pages<'_>) -> Root {
-        if self.branches.is_empty() && self.leaf.bytes() <= INLINE_BYTES_MAX {
-            let mut page = Vec::with_capacity(self.leaf.bytes());
-            self.leaf.write(0, 0, &mut page);
-            // When counting there are no bodies: the length alone matters.
-            page.resize(self.leaf.bytes(), 0);
-            return Root::Inline(page);
+    /// Ends the tree of a bucket, and returns its value in the tree of buckets: a small one lies in its parent.
+    pub(super) fn finish_bucket(self, pages: &mut Pages) -> Vec<u8> {
+        let mut value = vec![0; BUCKET_BYTES];
+        match &self.levels[..] {
+            [leaf] if leaf.bytes() <= INLINE_BYTES_MAX => {
+                leaf.write(0, 0, &mut value);
+                // When counting there are no bodies: the length alone matters.
+                value.resize(BUCKET_BYTES + leaf.bytes(), 0);
+            }
+            _ => value[..8].copy_from_slice(&self.finish(pages).to_le_bytes()),
         }
-        Root::Page(self.finish(next_page, out))
+        value
     }
 
     /// Ends the tree; its root page.
-    pub(super) fn finish(mut self, next_page: &mut u64, out: &mut Pages<'_>) -> u64 {
-        if self.branches.is_empty() {
-            let leaf = &self.leaf;
-            return place(next_page, leaf.bytes(), out, |id, overflow, out| leaf.write(id, overflow, out));
-        }
-        self.end_leaf(next_page, out);
+    pub(super) fn finish(mut self, pages: &mut Pages) -> u64 {
         let mut level = 0;
-        loop {
-            let is_top = level + 1 == self.branches.len();
-            if let ([(_, only)], true) = (&self.branches[level].children[..], is_top) {
-                return *only;
-            }
-            self.end_branch(level, next_page, out);
+        // Ending a page may add a level.
+        while level + 1 < self.levels.len() {
+            self.end_page(level, pages);
             level += 1;
         }
+        pages.place(&self.levels[level])
     }
 }

@@ -4,9 +4,10 @@
 //! and lengths alone. Owns the order of pages. Invariant: the file is exactly as long as the layout says, and no more
 //! than a page per level of one tree is in memory beside what was asked for.
 
-use super::page::{BUCKET_BYTES, FLAG_FREELIST, Head, Meta, PAGE_BYTES};
-use super::tree::{Pages, Root, Tree, Value};
+use super::page::{FLAG_FREELIST, Head, Meta, PAGE_BYTES};
+use super::tree::{Pages, Tree, Value};
 use bytes::Bytes;
+use std::collections::VecDeque;
 
 /// The first page behind the meta pages and the freelist.
 const FIRST_PAGE: u64 = 3;
@@ -26,52 +27,50 @@ impl Layout {
     pub fn bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }
-}
 
-/// The value of a bucket in the tree of buckets.
-fn bucket_value(root: &Root) -> Vec<u8> {
-    let mut value = Vec::with_capacity(BUCKET_BYTES);
-    match root {
-        Root::Page(page) => value.extend_from_slice(&page.to_le_bytes()),
-        Root::Inline(_) => value.extend_from_slice(&0_u64.to_le_bytes()),
+    /// The pages in front of the trees: both meta pages and the freelist.
+    fn first_pages(&self) -> Vec<u8> {
+        let Self { root, pages } = *self;
+        let mut out = Vec::new();
+        for transaction in [TRANSACTION, TRANSACTION - 1] {
+            Meta { page_bytes: PAGE_BYTES as u32, root, freelist: FREELIST_PAGE, pages, transaction }.write(&mut out);
+        }
+        Head { id: FREELIST_PAGE, flags: FLAG_FREELIST, count: 0, overflow: 0 }.write(&mut out);
+        out.resize(FIRST_PAGE as usize * PAGE_BYTES, 0);
+        out
     }
-    value.extend_from_slice(&0_u64.to_le_bytes());
-    if let Root::Inline(page) = root {
-        value.extend_from_slice(page);
-    }
-    value
 }
 
 /// Counts pages. Buckets come in the order of their names, pairs in the order of their keys, as they will be written.
 pub struct Measure {
-    next_page: u64,
+    pages: Pages,
     tree: Tree,
     buckets: Tree,
 }
 
 impl Default for Measure {
     fn default() -> Self {
-        Self { next_page: FIRST_PAGE, tree: Tree::default(), buckets: Tree::default() }
+        let pages = Pages { next: FIRST_PAGE, is_written: false, out: Vec::new() };
+        Self { pages, tree: Tree::default(), buckets: Tree::default() }
     }
 }
 
 impl Measure {
     /// A pair of the bucket at hand.
     pub fn pair(&mut self, key: &[u8], value_bytes: usize) {
-        self.tree.push(key, Value::Length(value_bytes), &mut self.next_page, &mut Pages::Counted);
+        self.tree.push(key, Value::Length(value_bytes), &mut self.pages);
     }
 
     /// The bucket at hand is complete.
     pub fn end_bucket(&mut self, name: impl AsRef<[u8]>) {
-        let root = std::mem::take(&mut self.tree).finish_bucket(&mut self.next_page, &mut Pages::Counted);
-        let value = bucket_value(&root);
-        self.buckets.push(name.as_ref(), Value::Length(value.len()), &mut self.next_page, &mut Pages::Counted);
+        let value = std::mem::take(&mut self.tree).finish_bucket(&mut self.pages);
+        self.buckets.push(name.as_ref(), Value::Bucket(&value), &mut self.pages);
     }
 
     /// All buckets are complete.
-    pub fn finish(mut self) -> Layout {
-        let root = self.buckets.finish(&mut self.next_page, &mut Pages::Counted);
-        Layout { root, pages: self.next_page }
+    pub fn finish(&mut self) -> Layout {
+        let root = std::mem::take(&mut self.buckets).finish(&mut self.pages);
+        Layout { root, pages: self.pages.next }
     }
 }
 
@@ -84,92 +83,45 @@ pub trait BucketPairs {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Self::Error>;
 }
 
-enum Step {
-    Metas,
-    Buckets,
-    Done,
-}
-
 /// Gives the file piece by piece.
 pub struct Writer<P, Name = &'static str> {
     layout: Layout,
-    next_page: u64,
-    step: Step,
-    /// Those to come.
-    sources: std::vec::IntoIter<(Name, P)>,
-    current: Option<(Name, P)>,
-    tree: Tree,
-    buckets: Tree,
-    out: Vec<u8>,
+    /// The second pass: it takes the steps of the first one, and writes its pages.
+    pass: Measure,
+    /// The bucket at hand, and those to come.
+    sources: VecDeque<(Name, P)>,
+    is_done: bool,
 }
 
 impl<P: BucketPairs, Name: AsRef<[u8]>> Writer<P, Name> {
     /// The file of `layout`, which was measured over the same pairs. Buckets in the order of their names.
     pub fn new(layout: Layout, buckets: Vec<(Name, P)>) -> Self {
         assert!(buckets.is_sorted_by_key(|(name, _)| name.as_ref()), "buckets come in the order of their names");
-        Self {
-            layout,
-            next_page: FIRST_PAGE,
-            step: Step::Metas,
-            sources: buckets.into_iter(),
-            current: None,
-            tree: Tree::default(),
-            buckets: Tree::default(),
-            out: Vec::new(),
-        }
+        let pages = Pages { next: FIRST_PAGE, is_written: true, out: layout.first_pages() };
+        Self { layout, pass: Measure { pages, ..Measure::default() }, sources: buckets.into(), is_done: false }
     }
 
     /// The next piece: at least `bytes` (unless the file ends), and at most a page more. `None` at the end.
     pub fn next(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, P::Error> {
-        while self.out.len() < bytes {
-            match self.step {
-                Step::Metas => self.write_metas(),
-                Step::Buckets => self.write_pair()?,
-                Step::Done => break,
-            }
+        while self.pass.pages.out.len() < bytes && !self.is_done {
+            self.write_pair()?;
         }
-        if self.out.is_empty() {
-            return Ok(None);
-        }
-        let piece = std::mem::take(&mut self.out);
-        self.out = Vec::with_capacity(piece.len());
-        Ok(Some(piece))
-    }
-
-    fn write_metas(&mut self) {
-        for transaction in [TRANSACTION, TRANSACTION - 1] {
-            let meta = Meta {
-                page_bytes: PAGE_BYTES as u32,
-                root: self.layout.root,
-                freelist: FREELIST_PAGE,
-                pages: self.layout.pages,
-                transaction,
-            };
-            meta.write(&mut self.out);
-        }
-        Head { id: FREELIST_PAGE, flags: FLAG_FREELIST, count: 0, overflow: 0 }.write(&mut self.out);
-        self.out.resize(FIRST_PAGE as usize * PAGE_BYTES, 0);
-        self.step = Step::Buckets;
+        let out = &mut self.pass.pages.out;
+        let length = out.len();
+        Ok((length > 0).then(|| std::mem::replace(out, Vec::with_capacity(length))))
     }
 
     fn write_pair(&mut self) -> Result<(), P::Error> {
-        let mut pages = Pages::Written(&mut self.out);
-        if self.current.is_none() {
-            self.current = self.sources.next();
-        }
-        let Some((name, pairs)) = &mut self.current else {
-            let root = std::mem::take(&mut self.buckets).finish(&mut self.next_page, &mut pages);
-            assert_eq!((root, self.next_page), (self.layout.root, self.layout.pages), "both passes saw the same pairs");
-            self.step = Step::Done;
+        let Some((name, pairs)) = self.sources.front_mut() else {
+            assert_eq!(self.pass.finish(), self.layout, "both passes saw the same pairs");
+            self.is_done = true;
             return Ok(());
         };
         if let Some((key, value)) = pairs.next()? {
-            self.tree.push(&key, Value::Bytes(&value), &mut self.next_page, &mut pages);
+            self.pass.tree.push(&key, Value::Bytes(&value), &mut self.pass.pages);
         } else {
-            let root = std::mem::take(&mut self.tree).finish_bucket(&mut self.next_page, &mut pages);
-            let value = bucket_value(&root);
-            self.buckets.push(name.as_ref(), Value::Bucket(&value), &mut self.next_page, &mut pages);
-            self.current = None;
+            self.pass.end_bucket(name);
+            self.sources.pop_front();
         }
         Ok(())
     }
