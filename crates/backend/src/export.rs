@@ -4,8 +4,9 @@
 //! (lengths, then bytes) and no more memory than a few pages, the leases, and one block of a segment.
 
 use crate::bbolt::{BucketPairs, Layout, Measure, Writer};
-use crate::content::{Content, lease_pair};
-use crate::schema;
+use crate::content::{lease_pair, small_bucket};
+use crate::schema::{self, BUCKETS};
+use crate::v2::bucket::is_used;
 use bytes::Bytes;
 use quorate_store::error::DiskError;
 use quorate_store::export::Moment;
@@ -17,7 +18,7 @@ pub const SUM_BYTES: usize = 32;
 
 /// A bucket's pairs.
 enum Source {
-    Listed(std::vec::IntoIter<(Bytes, Bytes)>),
+    Listed(std::collections::btree_map::IntoIter<Vec<u8>, Vec<u8>>),
     /// Ids and TTLs.
     Leases(std::vec::IntoIter<(i64, i64)>),
     Records(Box<Records>),
@@ -28,7 +29,7 @@ impl BucketPairs for Source {
 
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, DiskError> {
         match self {
-            Self::Listed(pairs) => Ok(pairs.next()),
+            Self::Listed(pairs) => Ok(pairs.next().map(|(key, value)| (key.into(), value.into()))),
             Self::Leases(leases) => Ok(leases.next().map(|(id, ttl)| lease_pair(id, ttl))),
             Self::Records(records) => Ok(records.next()?.map(|record| {
                 let (key, length) = record.revision.bucket_key(record.deletion);
@@ -37,21 +38,6 @@ impl BucketPairs for Source {
         }
     }
 }
-
-/// All buckets, in the order of their names.
-const BUCKETS: [&str; 11] = [
-    schema::ALARM,
-    schema::AUTH,
-    schema::AUTH_ROLES,
-    schema::AUTH_USERS,
-    schema::CLUSTER,
-    schema::KEY,
-    schema::LEASE,
-    schema::MEMBERS,
-    schema::MEMBERS_REMOVED,
-    schema::META,
-    schema::V2,
-];
 
 /// A file on its way out.
 pub struct Export {
@@ -64,13 +50,14 @@ pub struct Export {
 impl Export {
     /// The file of a moment. Reads all lengths: not on a thread that others wait for.
     pub fn new(moment: &Moment) -> Result<Self, DiskError> {
-        let mut content = Content::of(moment.checkpoint(), moment.compacted_revision());
-        let mut leases = std::mem::take(&mut content.leases);
+        let checkpoint = moment.checkpoint();
+        let has_v2 = checkpoint.v2.as_ref().is_some_and(is_used);
+        let mut leases: Vec<(i64, i64)> = checkpoint.leases.iter().map(|lease| (lease.id, lease.ttl_s)).collect();
         leases.sort_unstable_by_key(|(id, _)| *id as u64);
         let mut measure = Measure::default();
         let mut sources = Vec::with_capacity(BUCKETS.len());
         // The last one is no bucket of etcd's: a file without v2 keys has none but etcd's own.
-        for name in BUCKETS.into_iter().filter(|&name| name != schema::V2 || content.v2.is_some()) {
+        for name in BUCKETS.into_iter().filter(|&name| name != schema::V2 || has_v2) {
             let source = match name {
                 schema::KEY => {
                     moment.records()?.lengths(&mut |record| {
@@ -87,8 +74,7 @@ impl Export {
                     Source::Leases(std::mem::take(&mut leases).into_iter())
                 }
                 name => {
-                    let pairs: Vec<(Bytes, Bytes)> =
-                        content.small_bucket(name).into_iter().map(|(key, value)| (key.into(), value.into())).collect();
+                    let pairs = small_bucket(name, checkpoint, moment.compacted_revision());
                     pairs.iter().for_each(|(key, value)| measure.pair(key, value.len()));
                     Source::Listed(pairs.into_iter())
                 }

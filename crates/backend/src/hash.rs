@@ -69,7 +69,7 @@ fn visible_at(reader: &Reader, bucket: &Bucket, revision: i64) -> Result<HashMap
 
 /// Hashes up to `asked` (0: all).
 pub fn hash_kv(reader: &Reader, asked: i64) -> Result<FileHash, HashError> {
-    let compact_revision = Content::read(reader)?.compact_revision();
+    let compact_revision = Content::read(reader)?.checkpoint.compact_revision;
     let Some(bucket) = reader.bucket(schema::KEY).map_err(ContentError::from)? else {
         return Err(refused::<()>(schema::KEY, "no such bucket").expect_err("always refused").into());
     };

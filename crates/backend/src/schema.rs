@@ -32,6 +32,10 @@ pub const META: &str = "meta";
 /// The tree of the v2 API: our own, which etcd passes over.
 pub const V2: &str = "quorate_v2";
 
+/// All buckets, in the order of their names.
+pub const BUCKETS: [&str; 11] =
+    [ALARM, AUTH, AUTH_ROLES, AUTH_USERS, CLUSTER, KEY, LEASE, MEMBERS, MEMBERS_REMOVED, META, V2];
+
 /// Index of the last applied entry.
 pub const CONSISTENT_INDEX: &str = "consistent_index";
 /// Its term.

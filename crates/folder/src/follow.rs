@@ -57,7 +57,7 @@ pub fn follow(
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, &mut |_| {})?;
-        let mut checkpoint = checkpoint_of(&content, taken.revision);
+        let mut checkpoint = checkpoint_of(content, taken.revision);
         begun(checkpoint.revision);
         loop {
             match next()? {

@@ -15,6 +15,7 @@ use quorate_backend::content::Content;
 use quorate_backend::import::seed_records;
 use quorate_backend::v2::{Snapshot, SnapshotError};
 use quorate_backend::wal::{WalFile, WalTail, read_tail};
+use quorate_proto::quoratepb::Checkpoint;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
@@ -98,9 +99,9 @@ pub fn import(
     reader.check().with_context(|| format!("{} is damaged", file.display()))?;
     let content = Content::read(&reader)?;
     let wal_folder = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
-    let v2 = v2_snapshot(&source.member().join("snap"), content.consistent_index)?;
-    let tail = read_tail(&wal_files(&wal_folder)?, content.consistent_index, v2.index)?;
-    let uncommitted = uncommitted(&tail, &content);
+    let v2 = v2_snapshot(&source.member().join("snap"), content.checkpoint.applied_index)?;
+    let tail = read_tail(&wal_files(&wal_folder)?, content.checkpoint.applied_index, v2.index)?;
+    let uncommitted = uncommitted(&tail, &content.checkpoint);
     let v2_steps = tail.v2_steps.map(|steps| steps.into_iter().map(|(_, step)| step));
     let v2 = v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
     // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
@@ -110,7 +111,7 @@ pub fn import(
     let built = build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
         records = taken.records;
-        let mut checkpoint = checkpoint_of(&content, taken.revision);
+        let mut checkpoint = checkpoint_of(content, taken.revision);
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);
@@ -122,8 +123,8 @@ pub fn import(
 }
 
 /// Entries that the log did not know to be committed. The only voter's log is all committed: it alone decides.
-fn uncommitted(tail: &WalTail, content: &Content) -> u64 {
-    let voters = content.conf_state.as_ref().map_or(content.members.len(), |conf_state| conf_state.voters.len());
+fn uncommitted(tail: &WalTail, file: &Checkpoint) -> u64 {
+    let voters = file.conf_state.as_ref().map_or(file.members.len(), |conf_state| conf_state.voters.len());
     if voters <= 1 {
         return 0;
     }

@@ -65,19 +65,15 @@ fn numbers(bytes: &[u8]) -> String {
 }
 
 /// The checkpoint of what a file holds. Members and position are the new cluster's.
-pub fn checkpoint_of(content: &Content, revision: i64) -> Checkpoint {
-    let leases = content.lease_records();
+pub fn checkpoint_of(content: Content, revision: i64) -> Checkpoint {
     Checkpoint {
-        applied_index: content.consistent_index,
-        applied_term: content.term,
-        revision: revision.max(content.compact_revision()),
-        compact_revision: content.compact_revision(),
-        lease_count: leases.len() as u64,
-        leases,
-        alarms: content.alarms.clone(),
-        auth: content.auth.clone(),
-        v2: content.v2.clone(),
-        ..Checkpoint::default()
+        revision: revision.max(content.checkpoint.compact_revision),
+        conf_state: None,
+        members: Vec::new(),
+        removed_members: Vec::new(),
+        cluster_version: String::new(),
+        downgrade_target: String::new(),
+        ..content.checkpoint
     }
 }
 
@@ -102,6 +98,6 @@ pub fn restore(
     build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
         let plan = Plan { position, revision_bump, ..Plan::default() };
-        Ok((checkpoint_of(&content, taken.revision), plan))
+        Ok((checkpoint_of(content, taken.revision), plan))
     })
 }

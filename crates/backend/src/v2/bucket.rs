@@ -21,13 +21,13 @@ pub(crate) fn pairs(tree: &V2Record) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)>
     std::iter::once((INDEX.to_vec(), tree.index.to_be_bytes().to_vec())).chain(nodes).chain(events)
 }
 
-/// Takes a pair; false: it is none of these.
-pub(crate) fn take(tree: &mut V2Record, key: &[u8], value: &[u8]) -> bool {
+/// Takes a pair; `None`: it is none of these.
+pub(crate) fn take(tree: &mut V2Record, key: &[u8], value: &[u8]) -> Option<()> {
     if key == INDEX {
-        return value.try_into().map(|index| tree.index = u64::from_be_bytes(index)).is_ok();
+        return value.try_into().map(|index| tree.index = u64::from_be_bytes(index)).ok();
     }
     if key.starts_with(NODE) {
-        return V2Node::decode(value).map(|node| tree.nodes.push(node)).is_ok();
+        return V2Node::decode(value).map(|node| tree.nodes.push(node)).ok();
     }
-    key.starts_with(EVENT) && V2Event::decode(value).map(|event| tree.events.push(event)).is_ok()
+    key.strip_prefix(EVENT).and_then(|_| V2Event::decode(value).ok()).map(|event| tree.events.push(event))
 }
