@@ -5,6 +5,7 @@
 use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};
 use crate::schema;
+use quorate_store::revision::Revision;
 use quorate_store::seed::StoreSeed;
 
 /// Records between two reports of progress.
@@ -19,6 +20,22 @@ pub struct Taken {
     pub revision: i64,
 }
 
+/// Tells all records of a file in order: the key in the bucket, its revision, whether it is a deletion, and the value.
+pub(crate) fn each_record(
+    reader: &Reader,
+    mut each: impl FnMut(&[u8], Revision, bool, &[u8]) -> Result<(), ContentError>,
+) -> Result<(), ContentError> {
+    let Some(bucket) = reader.bucket(schema::KEY)? else { return refused(schema::KEY, "no such bucket") };
+    let mut pairs = reader.pairs(&bucket)?;
+    while let Some((key, value)) = pairs.next()? {
+        let Some((revision, deletion)) = schema::parse_revision(key) else {
+            return refused(schema::KEY, "a key that is no revision");
+        };
+        each(key, revision, deletion, value)?;
+    }
+    Ok(())
+}
+
 /// Appends all records of the file to a seed. `progress` is told the count, now and then.
 pub fn seed_records(
     reader: &Reader,
@@ -26,22 +43,18 @@ pub fn seed_records(
     progress: &mut dyn FnMut(u64),
 ) -> Result<Taken, ContentError> {
     let mut taken = Taken::default();
-    let Some(bucket) = reader.bucket(schema::KEY)? else { return refused(schema::KEY, "no such bucket") };
-    let mut pairs = reader.pairs(&bucket)?;
-    while let Some((key, value)) = pairs.next()? {
-        let Some((revision, deletion)) = schema::parse_revision(key) else {
-            return refused(schema::KEY, "a key that is no revision");
-        };
+    each_record(reader, |_, revision, deletion, value| {
         taken.revision = taken.revision.max(revision.main);
         // A restore that raised the revision left an empty value there: it marks the revision and holds no key.
         if value.is_empty() && !deletion {
-            continue;
+            return Ok(());
         }
         seed.append(revision, deletion, value)?;
         taken.records += 1;
         if taken.records.is_multiple_of(PROGRESS_RECORDS) {
             progress(taken.records);
         }
-    }
+        Ok(())
+    })?;
     Ok(taken)
 }
