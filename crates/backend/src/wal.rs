@@ -100,8 +100,8 @@ pub struct WalEntry {
 pub struct WalTail {
     /// In order, without gaps; the first one follows the data file's.
     pub entries: Vec<WalEntry>,
-    /// What lies behind the v2 snapshot and changes the v2 tree, each with its entry's index; `None`: a part is missing.
-    pub v2_steps: Option<Vec<(u64, Step)>>,
+    /// What lies behind the v2 snapshot and changes the v2 tree; `None`: a part is missing.
+    pub v2_steps: Option<Vec<Step>>,
     /// The highest index known to be committed.
     pub commit: u64,
     /// The newest term.
@@ -130,7 +130,7 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
             entries.push(WalEntry { index, term, batch: batch_of(&request) });
         }
         if index > v2_applied {
-            v2_steps.extend(step.map(|step| (index, step)));
+            v2_steps.extend(step);
         }
     }
     let v2_steps = is_whole.then_some(v2_steps);

@@ -9,7 +9,7 @@ use crate::initial_cluster::NewCluster;
 use crate::layout::{Folders, MEMBER, REVISION_LOG, STORE, holds_only, is_vacant, wal_config};
 use crate::lock::{LOCK, lock_folder};
 use anyhow::{Context, bail};
-use bytes::Bytes;
+use quorate_backend::wal::WalEntry;
 use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Wal};
 use quorate_proto::quoratepb::{Checkpoint, ConfState};
@@ -21,17 +21,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-/// An entry that is applied on top of the seeded store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Replayed {
-    /// Its place.
-    pub index: u64,
-    /// Its term.
-    pub term: u64,
-    /// Encoded commands; `None`: nothing.
-    pub batch: Option<Bytes>,
-}
 
 /// Changes the store that the records made.
 pub type OnTop<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>;
@@ -204,9 +193,9 @@ impl Unfinished {
 }
 
 /// Entries that are applied on top.
-pub(crate) fn replay<'a>(entries: Vec<Replayed>) -> Option<OnTop<'a>> {
+pub(crate) fn replay<'a>(entries: Vec<WalEntry>) -> Option<OnTop<'a>> {
     let apply = |store: &mut Store| {
-        for Replayed { index, term, batch } in entries {
+        for WalEntry { index, term, batch } in entries {
             match batch {
                 Some(batch) => {
                     // What a command was refused for then, it is refused for again.

@@ -3,7 +3,7 @@
 //! Owns the joining of its data file with what its log holds beyond it. Invariant: every entry that etcd called committed
 //! arrives; nothing of the old folder is changed.
 
-use crate::build::{Built, Plan, Replayed, build, replay};
+use crate::build::{Built, Plan, build, replay};
 use crate::initial_cluster::NewCluster;
 use crate::layout::Folders;
 use crate::lock::ensure_unused;
@@ -102,8 +102,8 @@ pub fn import(
     let v2 = v2_snapshot(&source.member().join("snap"), content.checkpoint.applied_index)?;
     let tail = read_tail(&wal_files(&wal_folder)?, content.checkpoint.applied_index, v2.index)?;
     let uncommitted = uncommitted(&tail, &content.checkpoint);
-    let v2_steps = tail.v2_steps.map(|steps| steps.into_iter().map(|(_, step)| step));
-    let v2 = v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
+    let v2 =
+        tail.v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
     // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
     let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
     let mut records = 0;
@@ -115,9 +115,7 @@ pub fn import(
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);
-        let entries = tail.entries.into_iter();
-        let replayed = entries.map(|entry| Replayed { index: entry.index, term: entry.term, batch: entry.batch });
-        Ok((checkpoint, Plan { on_top: replay(replayed.collect()), position: None, revision_bump }))
+        Ok((checkpoint, Plan { on_top: replay(tail.entries), position: None, revision_bump }))
     })?;
     Ok(Imported { built, records, replayed, uncommitted, lacks_v2 })
 }

@@ -4,12 +4,13 @@
 //! member's log arrives, also what it did not know to be committed: that may have been acknowledged, and what was not is
 //! of unknown outcome to whoever asked for it. Of a store that is damaged arrives what can be read.
 
-use crate::build::{Built, Plan, Replayed, build, replay};
+use crate::build::{Built, Plan, build, replay};
 use crate::initial_cluster::NewCluster;
 use crate::layout::{Folders, REVISION_LOG, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, ensure};
+use quorate_backend::wal::WalEntry;
 use quorate_node::wal::{Identity, Recovered, Wal};
 use quorate_proto::etcdserverpb::{AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, LogEntry};
@@ -258,7 +259,7 @@ impl Survivor {
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Built> {
         let entries = self.entries();
-        let replayed = entries.iter().map(|entry| Replayed {
+        let replayed = entries.iter().map(|entry| WalEntry {
             index: entry.index,
             term: entry.term,
             // Changes of members are those of the old cluster.
