@@ -7,12 +7,9 @@
 use crate::build::{Built, Plan, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::Folders;
-use crate::reading_disk::ReadingFile;
-use crate::restore::{check_sum, checkpoint_of};
-use anyhow::{Context, ensure};
+use crate::restore::{HashCheck, checkpoint_of, open_backup};
+use anyhow::ensure;
 use bytes::Bytes;
-use quorate_backend::bbolt::Reader;
-use quorate_backend::content::Content;
 use quorate_backend::import::seed_records;
 use quorate_proto::quoratepb::LeaseRecord;
 use quorate_store::revision::Revision;
@@ -49,11 +46,7 @@ pub fn follow(
     begun: impl FnOnce(i64),
     mut next: impl FnMut() -> anyhow::Result<Next>,
 ) -> anyhow::Result<Built> {
-    let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
-    check_sum(&*opened)?;
-    let reader = Reader::open(opened)?;
-    reader.check()?;
-    let content = Content::read(&reader)?;
+    let (reader, content) = open_backup(file, HashCheck::Required)?;
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, &mut |_| {})?;

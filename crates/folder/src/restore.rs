@@ -32,7 +32,7 @@ pub enum HashCheck {
 }
 
 /// Verifies the SHA-256 behind a backup, in etcdutl's words.
-pub fn check_sum(file: &dyn DiskFile) -> anyhow::Result<()> {
+fn check_sum(file: &dyn DiskFile) -> anyhow::Result<()> {
     let length = file.len()?;
     if length % SUM_MODULUS != SUM_BYTES as u64 {
         bail!("snapshot missing hash but --skip-hash-check=false");
@@ -77,6 +77,18 @@ pub fn checkpoint_of(content: Content, revision: i64) -> Checkpoint {
     }
 }
 
+/// Opens a backup, checks it, and reads everything but its records.
+pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<(Reader, Content)> {
+    let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
+    if hash_check == HashCheck::Required {
+        check_sum(&*opened)?;
+    }
+    let reader = Reader::open(opened)?;
+    reader.check()?;
+    let content = Content::read(&reader)?;
+    Ok((reader, content))
+}
+
 /// Restores `file` into `folders`. `progress` is told the records so far.
 pub fn restore(
     file: &Path,
@@ -86,13 +98,7 @@ pub fn restore(
     revision_bump: u64,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Built> {
-    let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
-    if hash_check == HashCheck::Required {
-        check_sum(&*opened)?;
-    }
-    let reader = Reader::open(opened)?;
-    reader.check()?;
-    let content = Content::read(&reader)?;
+    let (reader, content) = open_backup(file, hash_check)?;
     // As etcd does it: the log of a restored member holds one change for each member.
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
