@@ -19,7 +19,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -76,15 +76,8 @@ impl RealDisk {
         Self { times: Some(times), ..self }
     }
 
-    fn path(&self, path: &str) -> PathBuf {
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.root.join(path)
-    }
-
-    fn sync_folder(&self, folder: &Path) -> io::Result<()> {
-        match self.durability {
-            Durability::Synced => File::open(folder)?.sync_all(),
-            Durability::Unsynced => Ok(()),
-        }
     }
 
     fn names(&self, folder: &str, wanted: impl Fn(fs::FileType) -> bool) -> io::Result<Vec<String>> {
@@ -132,11 +125,15 @@ pub fn create_new_folder_durably(folder: &Path, durability: Durability) -> io::R
 }
 
 fn sync_parent(folder: &Path, durability: Durability) -> io::Result<()> {
-    if durability == Durability::Unsynced {
-        return Ok(());
-    }
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    sync_folder(parent.unwrap_or(Path::new(".")), durability)
+}
+
+fn sync_folder(folder: &Path, durability: Durability) -> io::Result<()> {
+    match durability {
+        Durability::Synced => File::open(folder)?.sync_all(),
+        Durability::Unsynced => Ok(()),
+    }
 }
 
 /// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the one that says
@@ -208,7 +205,7 @@ impl Disk for RealDisk {
         remove_tree(&self.path(folder), &|file| fs::remove_file(file))
     }
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        self.sync_folder(&self.path(folder))
+        sync_folder(&self.path(folder), self.durability)
     }
 }
 
@@ -278,10 +275,9 @@ fn close_removed(file: File) {
         };
         thread::Builder::new().name("close".to_owned()).spawn(close_all).ok().map(|_| sender)
     });
-    if let Some(Err(TrySendError::Full(file) | TrySendError::Disconnected(file))) =
-        closing.as_ref().map(|closing| closing.try_send(file))
-    {
-        drop(file);
+    if let Some(closing) = closing {
+        // A file that the thread cannot take is closed here.
+        let _ = closing.try_send(file);
     }
 }
 
@@ -311,18 +307,23 @@ impl RealFile {
     }
 }
 
+/// Fills `buffer` unless the file ends, as [`DiskFile::read_at`] promises.
+pub(crate) fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    let mut done = 0;
+    while done < buffer.len() {
+        match file.read_at(&mut buffer[done..], offset + done as u64) {
+            Ok(0) => break,
+            Ok(count) => done += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(done)
+}
+
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < buffer.len() {
-            match self.file().read_at(&mut buffer[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(count) => done += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(done)
+        read_at(self.file(), buffer, offset)
     }
     #[cfg(target_os = "linux")]
     fn will_read(&self, offset: u64, length: u64) {

@@ -3,26 +3,21 @@
 //! Opening a store or a log tidies up: it cuts tails, removes leftovers, syncs. All that is passed over here, and those
 //! who open see the files as they are. Creating a file is refused, so nothing can be built on it.
 
-use crate::disk::RealDisk;
+use crate::disk::{Durability, RealDisk, read_at};
 use quorate_store::disk::{Disk, DiskFile};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// A root folder, for reading.
 #[derive(Debug)]
-pub struct ReadingDisk {
-    root: PathBuf,
-    listing: RealDisk,
-}
+pub struct ReadingDisk(RealDisk);
 
 impl ReadingDisk {
     /// What lies below `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        let root = root.into();
-        Self { listing: RealDisk::new(&root, crate::disk::Durability::Unsynced), root }
+        Self(RealDisk::new(root, Durability::Unsynced))
     }
 }
 
@@ -35,13 +30,13 @@ impl Disk for ReadingDisk {
         Err(refused(path))
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(ReadingFile(File::open(self.root.join(path))?)))
+        ReadingFile::open(&self.0.path(path))
     }
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.listing.list(folder)
+        self.0.list(folder)
     }
     fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.listing.list_folders(folder)
+        self.0.list_folders(folder)
     }
     fn create_folder(&self, _folder: &str) -> io::Result<()> {
         Ok(())
@@ -75,16 +70,7 @@ impl ReadingFile {
 
 impl DiskFile for ReadingFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < buffer.len() {
-            match self.0.read_at(&mut buffer[done..], offset + done as u64) {
-                Ok(0) => break,
-                Ok(count) => done += count,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(done)
+        read_at(&self.0, buffer, offset)
     }
     fn write_at(&self, _data: &[u8], _offset: u64) -> io::Result<()> {
         Ok(())
