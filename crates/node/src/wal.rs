@@ -369,7 +369,7 @@ impl Wal {
         })
     }
 
-    fn write(&mut self, records: &[Record<'_>]) -> Result<(), DiskError> {
+    fn write(&mut self, records: &[Record<&LogEntry>]) -> Result<(), DiskError> {
         self.check_usable()?;
         self.check_order(records);
         let body_bytes: usize = records.iter().map(Record::encoded_bytes).sum();
@@ -406,7 +406,7 @@ impl Wal {
     }
 
     /// Entries follow what is there or replace its end, and never skip: else a reader would refuse the log.
-    fn check_order(&self, records: &[Record<'_>]) {
+    fn check_order(&self, records: &[Record<&LogEntry>]) {
         let mut last = self.last;
         for record in records {
             match record {
@@ -421,7 +421,7 @@ impl Wal {
         }
     }
 
-    fn note(&mut self, records: &[Record<'_>]) {
+    fn note(&mut self, records: &[Record<&LogEntry>]) {
         for record in records {
             match record {
                 Record::Entry(entry) => {

@@ -5,7 +5,7 @@
 
 use super::Identity;
 use crate::api::{HardState, SnapshotPoint};
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry};
 
@@ -132,7 +132,11 @@ pub(super) fn frame_bytes(body_bytes: usize) -> u64 {
 }
 
 /// Replaces `buffer` by a whole frame.
-pub(super) fn encode_frame<'a>(buffer: &mut Vec<u8>, frame: Frame, records: impl Iterator<Item = &'a Record<'a>>) {
+pub(super) fn encode_frame<'a>(
+    buffer: &mut Vec<u8>,
+    frame: Frame,
+    records: impl Iterator<Item = &'a Record<&'a LogEntry>>,
+) {
     buffer.clear();
     buffer.resize(FRAME_HEADER_BYTES, 0);
     for record in records {
@@ -192,13 +196,13 @@ pub(super) fn decode_frame(bytes: &Bytes, base: u64, header: &SegmentHeader, off
     is_whole.then(|| (number, bytes.slice(body_start..body_end)))
 }
 
-/// One fact in a frame.
+/// One fact in a frame. `E`: its entry, which is borrowed for writing.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Record<'a> {
+pub(super) enum Record<E> {
     /// Replaces the hard state.
     HardState(HardState),
     /// Follows the log's last entry, or replaces the log from its index on.
-    Entry(&'a LogEntry),
+    Entry(E),
     /// The log begins anew behind this.
     Snapshot(SnapshotPoint),
     /// First in a segment: the last entry before it.
@@ -208,16 +212,9 @@ pub(super) enum Record<'a> {
 }
 
 /// A record that was read.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum ReadRecord {
-    HardState(HardState),
-    Entry(LogEntry),
-    Snapshot(SnapshotPoint),
-    Position { index: u64, term: u64 },
-    Clean,
-}
+pub(super) type ReadRecord = Record<LogEntry>;
 
-impl Record<'_> {
+impl Record<&LogEntry> {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::HardState(_) => 24,
@@ -241,29 +238,29 @@ impl Record<'_> {
             Self::Clean => CLEAN,
         };
         buffer.push(kind);
-        buffer.extend_from_slice(&(self.payload_bytes() as u32).to_le_bytes());
+        buffer.put_u32_le(self.payload_bytes() as u32);
         match self {
             Self::HardState(hard_state) => {
-                put_u64(buffer, hard_state.term);
-                put_u64(buffer, hard_state.vote);
-                put_u64(buffer, hard_state.commit);
+                buffer.put_u64_le(hard_state.term);
+                buffer.put_u64_le(hard_state.vote);
+                buffer.put_u64_le(hard_state.commit);
             }
             Self::Entry(entry) => {
-                put_u64(buffer, entry.index);
-                put_u64(buffer, entry.term);
-                buffer.extend_from_slice(&entry.entry_type.to_le_bytes());
-                buffer.extend_from_slice(&(entry.context.len() as u32).to_le_bytes());
+                buffer.put_u64_le(entry.index);
+                buffer.put_u64_le(entry.term);
+                buffer.put_u32_le(entry.entry_type);
+                buffer.put_u32_le(entry.context.len() as u32);
                 buffer.extend_from_slice(&entry.context);
                 buffer.extend_from_slice(&entry.data);
             }
             Self::Snapshot(point) => {
-                put_u64(buffer, point.index);
-                put_u64(buffer, point.term);
+                buffer.put_u64_le(point.index);
+                buffer.put_u64_le(point.term);
                 buffer.extend_from_slice(&point.conf_state.encode_to_vec());
             }
             Self::Position { index, term } => {
-                put_u64(buffer, *index);
-                put_u64(buffer, *term);
+                buffer.put_u64_le(*index);
+                buffer.put_u64_le(*term);
             }
             Self::Clean => {}
         }
@@ -274,70 +271,43 @@ impl Record<'_> {
 pub(super) fn decode_records(mut body: Bytes) -> Option<Vec<ReadRecord>> {
     let mut records = Vec::new();
     while !body.is_empty() {
-        if body.len() < RECORD_HEADER_BYTES {
-            return None;
-        }
         let kind = body.get_u8();
-        let length = body.get_u32_le() as usize;
-        if length > body.len() {
-            return None;
-        }
-        records.push(decode_record(kind, body.split_to(length))?);
+        records.push(decode_record(kind, take_counted(&mut body)?)?);
     }
     Some(records)
 }
 
 fn decode_record(kind: u8, mut payload: Bytes) -> Option<ReadRecord> {
-    let least = match kind {
-        HARD_STATE | ENTRY => 24,
-        SNAPSHOT | POSITION => 16,
-        CLEAN => 0,
-        _ => return None,
-    };
-    let exact = matches!(kind, HARD_STATE | POSITION | CLEAN);
-    if payload.len() < least || (exact && payload.len() != least) {
-        return None;
-    }
-    Some(match kind {
-        HARD_STATE => ReadRecord::HardState(HardState {
-            term: payload.get_u64_le(),
-            vote: payload.get_u64_le(),
-            commit: payload.get_u64_le(),
-        }),
+    let mut number = || payload.try_get_u64_le().ok();
+    let record = match kind {
+        HARD_STATE => Record::HardState(HardState { term: number()?, vote: number()?, commit: number()? }),
         ENTRY => {
-            let index = payload.get_u64_le();
-            let term = payload.get_u64_le();
-            let entry_type = payload.get_u32_le();
-            let context_bytes = payload.get_u32_le() as usize;
-            if context_bytes > payload.len() {
-                return None;
-            }
-            let context = payload.split_to(context_bytes);
-            ReadRecord::Entry(LogEntry { entry_type, term, index, data: payload, context })
+            let (index, term) = (number()?, number()?);
+            let entry_type = payload.try_get_u32_le().ok()?;
+            let context = take_counted(&mut payload)?;
+            Record::Entry(LogEntry { entry_type, term, index, data: std::mem::take(&mut payload), context })
         }
         SNAPSHOT => {
-            let index = payload.get_u64_le();
-            let term = payload.get_u64_le();
-            let conf_state = ConfState::decode(payload).ok()?;
-            ReadRecord::Snapshot(SnapshotPoint { index, term, conf_state })
+            let (index, term) = (number()?, number()?);
+            Record::Snapshot(SnapshotPoint { index, term, conf_state: ConfState::decode(&mut payload).ok()? })
         }
-        POSITION => ReadRecord::Position { index: payload.get_u64_le(), term: payload.get_u64_le() },
-        _ => ReadRecord::Clean,
-    })
+        POSITION => Record::Position { index: number()?, term: number()? },
+        CLEAN => Record::Clean,
+        _ => return None,
+    };
+    payload.is_empty().then_some(record)
 }
 
-fn put_u64(buffer: &mut Vec<u8>, value: u64) {
-    buffer.extend_from_slice(&value.to_le_bytes());
+/// Takes a length of 32 bits, and so many bytes behind it; `None` when there are fewer.
+fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
+    let length = bytes.try_get_u32_le().ok()? as usize;
+    (length <= bytes.len()).then(|| bytes.split_to(length))
 }
 
 fn read_u32(bytes: &[u8], offset: usize) -> u32 {
-    let mut value = [0; 4];
-    value.copy_from_slice(&bytes[offset..offset + 4]);
-    u32::from_le_bytes(value)
+    (&bytes[offset..]).get_u32_le()
 }
 
 fn read_u64(bytes: &[u8], offset: usize) -> u64 {
-    let mut value = [0; 8];
-    value.copy_from_slice(&bytes[offset..offset + 8]);
-    u64::from_le_bytes(value)
+    (&bytes[offset..]).get_u64_le()
 }

@@ -5,7 +5,7 @@ use super::*;
 const FRAME_MAGIC: &[u8; 4] = b"QFrm";
 
 /// A frame of version 1 with the body of one that is written today.
-fn frame(sequence: u64, number: u64, records: &[Record<'_>]) -> Vec<u8> {
+fn frame(sequence: u64, number: u64, records: &[Record<&LogEntry>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     format::encode_frame(&mut buffer, Frame { mark: 0, offset: 0, number }, records.iter());
     let (length, checksum) = ([buffer[20], buffer[21], buffer[22], buffer[23]], buffer[24..28].to_vec());
