@@ -124,8 +124,8 @@ impl Node {
     ///
     /// When the log begins behind what the store has applied ([`Recovered::check`] tells): entries are missing for good.
     pub fn new(config: NodeConfig, recovered: Recovered, store: StorePoint, now_ms: u64) -> Self {
-        let (start, entries, replaced) = log_of_store(recovered.start, recovered.entries, &store);
         let mut hard_state = recovered.hard_state;
+        let (start, entries, replaced) = log_of_store(recovered, &store);
         if hard_state.term < store.applied_term {
             hard_state = HardState { term: store.applied_term, vote: 0, ..hard_state };
         }

@@ -75,6 +75,19 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// Index and term of the last entry, or of the start.
+    fn last(&self) -> (u64, u64) {
+        self.entries.last().map_or((self.start.index, self.start.term), |entry| (entry.index, entry.term))
+    }
+
+    /// The term of an entry, or of the start; `None`: the log does not hold that index.
+    pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
+        match index.checked_sub(self.start.index)?.checked_sub(1) {
+            None => Some(self.start.term),
+            Some(position) => self.entries.get(position as usize).map(|entry| entry.term),
+        }
+    }
+
     /// Whether a store that has applied `applied_index` can go on with this log: an error says that files are missing.
     pub fn check(&self, folder: &str, applied_index: u64) -> Result<(), DiskError> {
         if self.start.index > applied_index {
@@ -97,10 +110,7 @@ impl Recovered {
     /// hold that entry. Only a store that just came from another member (at `received_index`) may be ahead of its log.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
-        let found = match (applied.0 - self.start.index).checked_sub(1) {
-            None => Some(self.start.term),
-            Some(position) => self.entries.get(position as usize).map(|entry| entry.term),
-        };
+        let found = self.term_at(applied.0);
         if found == Some(applied.1) || received_index == applied.0 {
             return Ok(());
         }
@@ -274,7 +284,7 @@ impl Wal {
             next_frame: found.next_frame,
             marks,
             hard_state: found.recovered.hard_state,
-            last: found.last,
+            last: found.recovered.last(),
             buffer: Vec::new(),
             poisoned: false,
             written_bytes: 0,

@@ -5,9 +5,10 @@
 //! a change of members is applied only when it is durably known as committed.
 
 use super::Node;
-use crate::api::{CommittedEntry, Effect, Payload, Persist, SnapshotPoint, StorePoint};
+use crate::api::{CommittedEntry, Effect, Payload, Persist, StorePoint};
 use crate::consensus::{ENTRY_OVERHEAD_BYTES, Round};
 use crate::proposals::BACKLOG_BYTES_MAX;
+use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 
 /// While a follower catches up from a snapshot, the log in memory may grow to this multiple of its bound: else what is written
@@ -219,24 +220,15 @@ impl Node {
 
 /// The log as the store allows it, and whether it is another one: a snapshot that was installed, but not noted in the log
 /// before a crash, replaces it.
-pub(super) fn log_of_store(
-    start: SnapshotPoint,
-    entries: Vec<LogEntry>,
-    store: &StorePoint,
-) -> ((u64, u64), Vec<LogEntry>, bool) {
+pub(super) fn log_of_store(log: Recovered, store: &StorePoint) -> ((u64, u64), Vec<LogEntry>, bool) {
     assert!(
-        start.index <= store.applied_index,
+        log.start.index <= store.applied_index,
         "the log begins behind {}, the store has applied {} only: files are missing",
-        start.index,
+        log.start.index,
         store.applied_index
     );
-    let behind_start = store.applied_index - start.index;
-    let term = match behind_start.checked_sub(1) {
-        None => Some(start.term),
-        Some(position) => entries.get(position as usize).map(|entry| entry.term),
-    };
-    if term == Some(store.applied_term) {
-        ((start.index, start.term), entries, false)
+    if log.term_at(store.applied_index) == Some(store.applied_term) {
+        ((log.start.index, log.start.term), log.entries, false)
     } else {
         ((store.applied_index, store.applied_term), Vec::new(), true)
     }

@@ -9,7 +9,7 @@ use super::format::{
     SEGMENT_HEADER_BYTES, SUCCEEDED, SegmentHeader, decode_frame, decode_records, frame_bytes,
 };
 use super::{Active, Identity, Recovered, Sealed, segment_path, sequence_of};
-use crate::api::{HardState, SnapshotPoint};
+use crate::api::SnapshotPoint;
 use bytes::Bytes;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::disk::{Disk, DiskFile, read_exact_at};
@@ -17,20 +17,8 @@ use quorate_store::error::DiskError;
 use std::io;
 use std::sync::Arc;
 
-impl Default for Found {
-    fn default() -> Self {
-        Self {
-            recovered: Recovered::default(),
-            sealed: Vec::new(),
-            active: None,
-            spares: Vec::new(),
-            next_frame: 1,
-            last: (0, 0),
-        }
-    }
-}
-
-/// What a folder holds.
+/// What a folder holds, as the frames so far say.
+#[derive(Default)]
 pub(super) struct Found {
     pub(super) recovered: Recovered,
     pub(super) sealed: Vec<Sealed>,
@@ -39,7 +27,10 @@ pub(super) struct Found {
     /// Names and lengths.
     pub(super) spares: Vec<(String, u64)>,
     pub(super) next_frame: u64,
-    pub(super) last: (u64, u64),
+    /// Whether the log's start stems from a snapshot: entries never replace what that holds.
+    start_is_snapshot: bool,
+    /// Whether a record was read. Until then, the first position counts.
+    has_records: bool,
 }
 
 /// A segment in memory.
@@ -49,18 +40,6 @@ struct Segment {
     file: Arc<dyn DiskFile>,
     bytes: Bytes,
     header: SegmentHeader,
-}
-
-/// The log as the frames so far say.
-struct Replay {
-    hard_state: HardState,
-    start: SnapshotPoint,
-    /// Whether `start` stems from a snapshot: entries never replace what that holds.
-    start_is_snapshot: bool,
-    entries: Vec<LogEntry>,
-    clean: bool,
-    /// Nothing was read yet: the first position counts.
-    fresh: bool,
 }
 
 /// Whose log a folder holds, by its oldest segment with a whole header; `None`: there is no log.
@@ -87,16 +66,15 @@ pub(super) fn decode_header(path: &str, bytes: &[u8]) -> Result<SegmentHeader, D
 
 /// Reads a folder's log.
 pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Found, DiskError> {
-    let (mut found, mut replay) = (Found::default(), Replay::default());
-    let end = replay_all(disk, folder, identity, 0, &mut found, &mut replay)?;
-    found.last = replay.last();
-    if let Some((path, end)) = end
-        && replay.hard_state.commit > found.last.0
+    let mut found = Found { next_frame: 1, ..Found::default() };
+    replay_all(disk, folder, identity, 0, &mut found)?;
+    let (last, commit) = (found.recovered.last().0, found.recovered.hard_state.commit);
+    if let Some(active) = &found.active
+        && commit > last
     {
-        let what = format!("the log ends at entry {}, but {} are committed", found.last.0, replay.hard_state.commit);
-        return Err(DiskError::corrupt(path, end, what));
+        let what = format!("the log ends at entry {last}, but {commit} are committed");
+        return Err(DiskError::corrupt(segment_path(folder, active.sequence), active.offset, what));
     }
-    found.recovered = replay.recovered();
     Ok(found)
 }
 
@@ -114,20 +92,20 @@ pub(super) struct Salvaged {
 pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
     let (mut first, mut damage) = (None, None);
     for sequence in sequences(disk, folder).unwrap_or_default() {
-        let mut replay = Replay::default();
-        match replay_all(disk, folder, identity, sequence, &mut Found::default(), &mut replay) {
+        let mut found = Found::default();
+        match replay_all(disk, folder, identity, sequence, &mut found) {
             // A segment without a frame does not stand for itself.
-            Ok(_) if !replay.fresh && replay.start.index <= applied_index => {
-                return Salvaged { recovered: replay.recovered(), damage, first_sequence: Some(sequence) };
+            Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
+                return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
-            Ok(_) => break,
+            Ok(()) => break,
             Err(error) => {
-                first.get_or_insert(replay);
+                first.get_or_insert(found.recovered);
                 damage.get_or_insert(error);
             }
         }
     }
-    Salvaged { recovered: first.unwrap_or_default().recovered(), damage, first_sequence: None }
+    Salvaged { recovered: first.unwrap_or_default(), damage, first_sequence: None }
 }
 
 /// The segments that are there, ascending.
@@ -136,15 +114,14 @@ pub(super) fn sequences(disk: &dyn Disk, folder: &str) -> Result<Vec<u64>, DiskE
     Ok(names.iter().filter_map(|name| sequence_of(name)).collect())
 }
 
-/// Reads the segments from a sequence number on, in order; answers the last one's path, and where its frames end.
+/// Reads the segments from a sequence number on, in order.
 fn replay_all(
     disk: &dyn Disk,
     folder: &str,
     identity: Identity,
     from_sequence: u64,
     found: &mut Found,
-    replay: &mut Replay,
-) -> Result<Option<(String, u64)>, DiskError> {
+) -> Result<(), DiskError> {
     let in_folder = |error| DiskError::io(folder, error);
     // Names that a crash of the process alone left undurable must not vanish later.
     disk.sync_dir(folder).map_err(in_folder)?;
@@ -178,8 +155,7 @@ fn replay_all(
                 }
             }
         }
-        let Frames { last, end, index_max } =
-            replay_segment(&segment, &mut found.next_frame, replay, &mut found.sealed)?;
+        let Frames { last, end, index_max } = replay_segment(&segment, found)?;
         let file_bytes = segment.bytes.len() as u64;
         if is_last {
             ensure_end(&segment, end, found.next_frame)?;
@@ -191,7 +167,7 @@ fn replay_all(
         }
         previous = Some((sequence, segment.path, end));
     }
-    Ok(previous.map(|(_, path, end)| (path, end)))
+    Ok(())
 }
 
 fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_last: bool) -> Result<Segment, DiskError> {
@@ -240,16 +216,11 @@ struct Frames {
 }
 
 /// Reads a segment's frames.
-fn replay_segment(
-    segment: &Segment,
-    next_frame: &mut u64,
-    replay: &mut Replay,
-    sealed: &mut [Sealed],
-) -> Result<Frames, DiskError> {
+fn replay_segment(segment: &Segment, found: &mut Found) -> Result<Frames, DiskError> {
     let mut offset = FIRST_FRAME_OFFSET;
     let (mut last, mut index_max) = (offset, 0);
     while let Some((number, body)) = decode_frame(&segment.bytes, 0, &segment.header, offset) {
-        if number != *next_frame {
+        if number != found.next_frame {
             break;
         }
         let length = frame_bytes(body.len());
@@ -257,16 +228,14 @@ fn replay_segment(
             return Err(DiskError::corrupt(&segment.path, offset, "a frame holds what this release never writes"));
         };
         for record in records {
-            match &record {
-                ReadRecord::Entry(entry) => index_max = index_max.max(entry.index),
-                ReadRecord::Snapshot(_) => sealed.iter_mut().for_each(|sealed| sealed.index_max = 0),
-                _ => {}
+            if let ReadRecord::Entry(entry) = &record {
+                index_max = index_max.max(entry.index);
             }
-            replay.take(record).map_err(|what| DiskError::corrupt(&segment.path, offset, what))?;
+            found.take(record).map_err(|what| DiskError::corrupt(&segment.path, offset, what))?;
         }
         last = offset;
         offset += length;
-        *next_frame += 1;
+        found.next_frame += 1;
     }
     Ok(Frames { last, end: offset, index_max })
 }
@@ -317,45 +286,25 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     segment.file.sync()
 }
 
-impl Default for Replay {
-    fn default() -> Self {
-        Self {
-            hard_state: HardState::default(),
-            start: SnapshotPoint::default(),
-            start_is_snapshot: false,
-            entries: Vec::new(),
-            clean: false,
-            fresh: true,
-        }
-    }
-}
-
-impl Replay {
-    fn recovered(self) -> Recovered {
-        Recovered { hard_state: self.hard_state, entries: self.entries, start: self.start, clean: self.clean }
-    }
-
-    /// Index and term of the last entry, or of the start.
-    fn last(&self) -> (u64, u64) {
-        self.entries.last().map_or((self.start.index, self.start.term), |entry| (entry.index, entry.term))
-    }
-
+impl Found {
     fn take(&mut self, record: ReadRecord) -> Result<(), String> {
-        let first = std::mem::replace(&mut self.fresh, false);
-        self.clean = record == ReadRecord::Clean;
+        let first = !std::mem::replace(&mut self.has_records, true);
+        let log = &mut self.recovered;
+        log.clean = record == ReadRecord::Clean;
         match record {
-            ReadRecord::HardState(hard_state) => self.hard_state = hard_state,
+            ReadRecord::HardState(hard_state) => log.hard_state = hard_state,
             ReadRecord::Clean => {}
             ReadRecord::Snapshot(point) => {
-                self.entries.clear();
-                self.start = point;
+                log.entries.clear();
+                log.start = point;
                 self.start_is_snapshot = true;
+                self.sealed.iter_mut().for_each(|sealed| sealed.index_max = 0);
             }
             ReadRecord::Position { index, term } if first => {
-                self.start = SnapshotPoint { index, term, ..SnapshotPoint::default() };
+                log.start = SnapshotPoint { index, term, ..SnapshotPoint::default() };
             }
             ReadRecord::Position { index, term } => {
-                let (last_index, last_term) = self.last();
+                let (last_index, last_term) = log.last();
                 if (index, term) != (last_index, last_term) {
                     return Err(format!(
                         "the log should end at entry {index} of term {term}, but ends at {last_index} of {last_term}"
@@ -368,26 +317,27 @@ impl Replay {
     }
 
     fn take_entry(&mut self, entry: LogEntry) -> Result<(), String> {
-        let last = self.last().0;
+        let log = &mut self.recovered;
+        let last = log.last().0;
         if entry.index > last + 1 {
             return Err(format!("entry {} follows entry {last}", entry.index));
         }
-        if entry.index <= self.start.index {
+        if entry.index <= log.start.index {
             if self.start_is_snapshot || entry.index == 0 {
                 return Err(format!(
                     "entry {} would replace what the snapshot at {} holds",
-                    entry.index, self.start.index
+                    entry.index, log.start.index
                 ));
             }
             // It replaced what an older segment held. That segment is gone, so the store has applied this far.
-            self.entries.clear();
-            self.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
+            log.entries.clear();
+            log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());
         }
-        self.entries.truncate((entry.index - self.start.index - 1) as usize);
+        log.entries.truncate((entry.index - log.start.index - 1) as usize);
         // A copy: the segment's whole content must not live as long as its last entry.
         let (data, context) = (Bytes::copy_from_slice(&entry.data), Bytes::copy_from_slice(&entry.context));
-        self.entries.push(LogEntry { data, context, ..entry });
+        log.entries.push(LogEntry { data, context, ..entry });
         Ok(())
     }
 }
