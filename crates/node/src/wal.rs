@@ -267,7 +267,7 @@ impl Wal {
                 let mark = Some(marks.next_u64());
                 let file_bytes = config.segment_bytes;
                 let header = SegmentHeader { identity, sequence: 1, first_frame: 1, file_bytes, mark };
-                make_segment(&*disk, folder, config, &mut spares, &header, Filling::Zeros)
+                make_segment(&*disk, folder, &mut spares, &header, Filling::Zeros)
             }
         };
         let active = made.map_err(|error| DiskError::io(folder, error))?;
@@ -454,7 +454,6 @@ impl Wal {
     fn rotate(&mut self, needed: u64) -> io::Result<u64> {
         let sequence = self.active.sequence + 1;
         let file_bytes = self.config.segment_bytes.max(needed);
-        let config = WalConfig { segment_bytes: file_bytes, ..self.config };
         let mark = self.marks.next_u64();
         let header = SegmentHeader {
             identity: self.identity,
@@ -463,7 +462,7 @@ impl Wal {
             file_bytes,
             mark: Some(mark),
         };
-        let active = make_segment(&*self.disk, &self.folder, config, &mut self.spares, &header, Filling::Length)?;
+        let active = make_segment(&*self.disk, &self.folder, &mut self.spares, &header, Filling::Length)?;
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
             // Nobody waits for the end mark: without it a lost segment is only harder to notice.
@@ -531,20 +530,14 @@ enum Filling {
 fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
     match filling {
         Filling::Length => file.set_len(length)?,
-        Filling::Zeros => write_zeros(file, 0, length)?,
+        Filling::Zeros => {
+            let zeros = vec![0; ZERO_CHUNK_BYTES.min(length as usize)];
+            for offset in (0..length).step_by(ZERO_CHUNK_BYTES) {
+                file.write_at(&zeros[..zeros.len().min((length - offset) as usize)], offset)?;
+            }
+        }
     }
     file.sync()
-}
-
-fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; ZERO_CHUNK_BYTES.min((to - from) as usize)];
-    let mut offset = from;
-    while offset < to {
-        let count = zeros.len().min((to - offset) as usize);
-        file.write_at(&zeros[..count], offset)?;
-        offset += count as u64;
-    }
-    Ok(())
 }
 
 /// Makes a segment of a spare or a new file. Its header is durable before it gets its name, and its name before it is
@@ -552,31 +545,30 @@ fn write_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
 fn make_segment(
     disk: &dyn Disk,
     folder: &str,
-    config: WalConfig,
     spares: &mut Vec<(String, u64)>,
     header: &SegmentHeader,
     filling: Filling,
 ) -> io::Result<Active> {
-    let usable = spares.iter().position(|(_, file_bytes)| *file_bytes == config.segment_bytes);
+    let &SegmentHeader { sequence, file_bytes, mark, .. } = header;
+    let usable = spares.iter().position(|(_, spare_bytes)| *spare_bytes == file_bytes);
     let (name, file) = match usable.map(|position| spares.remove(position)) {
         Some((name, _)) => {
             let file = disk.open(&format!("{folder}/{name}"))?;
             (name, file)
         }
         None => {
-            let name = spare_name(header.sequence);
+            let name = spare_name(sequence);
             spares.retain(|(spare, _)| *spare != name);
             let file = disk.create(&format!("{folder}/{name}"))?;
-            fill(&*file, config.segment_bytes, filling)?;
+            fill(&*file, file_bytes, filling)?;
             (name, file)
         }
     };
     file.write_at(&header.encode(), 0)?;
     file.sync()?;
-    disk.rename(&format!("{folder}/{name}"), &segment_path(folder, header.sequence))?;
+    disk.rename(&format!("{folder}/{name}"), &segment_path(folder, sequence))?;
     disk.sync_dir(folder)?;
-    let &SegmentHeader { sequence, mark, .. } = header;
-    Ok(Active { sequence, file, file_bytes: config.segment_bytes, offset: FIRST_FRAME_OFFSET, index_max: 0, mark })
+    Ok(Active { sequence, file, file_bytes, offset: FIRST_FRAME_OFFSET, index_max: 0, mark })
 }
 
 /// What a frame with such a body needs of a segment: the end mark has its place behind it.
