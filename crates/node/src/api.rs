@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_proto::quoratepb::{
     Command, ConfState, LeaseRecord, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply, RecordsRequest,
+    SnapshotMeta,
 };
 use quorate_store::error::Error;
 use quorate_store::members::Membership;
@@ -63,6 +64,18 @@ pub struct SnapshotPoint {
     pub term: u64,
     /// Voters and learners at it.
     pub conf_state: ConfState,
+}
+
+impl From<SnapshotMeta> for SnapshotPoint {
+    fn from(SnapshotMeta { index, term, conf_state }: SnapshotMeta) -> Self {
+        Self { index, term, conf_state: conf_state.unwrap_or_default() }
+    }
+}
+
+impl From<SnapshotPoint> for SnapshotMeta {
+    fn from(SnapshotPoint { index, term, conf_state }: SnapshotPoint) -> Self {
+        Self { index, term, conf_state: Some(conf_state) }
+    }
 }
 
 /// Where the store stands when a node starts.

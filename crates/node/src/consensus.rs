@@ -4,8 +4,6 @@
 //! and no clock. Invariants: raft's global random generator decides nothing; a message that promises something goes out
 //! only after the write that backs it; nobody campaigns between a snapshot and its durable installation.
 
-#![expect(clippy::field_reassign_with_default, reason = "the raft crate's generated types are filled field by field")]
-
 mod convert;
 mod log;
 mod membership;
@@ -13,9 +11,11 @@ mod membership;
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
 use bytes::Bytes;
 pub(crate) use convert::{MembersStep, check_entries};
-use convert::{entry_from_raft, entry_to_raft, members_from_entry, message_from_raft, message_to_raft};
+use convert::{
+    entry_from_raft, entry_to_raft, members_from_entry, message_from_raft, message_to_raft, snapshot_from_raft,
+};
 pub(crate) use log::ENTRY_OVERHEAD_BYTES;
-use log::{MemoryLog, snapshot_point};
+use log::MemoryLog;
 pub(crate) use membership::Joint;
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage};
@@ -92,11 +92,6 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
         kind if kind == MessageType::MsgAppend as u32 => MessageClass::Append,
         _ => MessageClass::Other,
     }
-}
-
-/// Whether a message carries a part of the log.
-pub(crate) fn is_append(message: &RaftMessage) -> bool {
-    classify(message) == MessageClass::Append
 }
 
 /// An entry that changes members, as a leader would have written it. No step: it leaves a joint configuration.
@@ -286,12 +281,7 @@ impl Consensus {
 
     /// Appends an entry, if this member leads and may. `false`: nothing happened.
     pub(crate) fn propose(&mut self, data: Bytes) -> bool {
-        if !self.can_propose() {
-            return false;
-        }
-        let mut entry = Entry::default();
-        entry.data = data;
-        self.propose_entry(entry)
+        self.can_propose() && self.propose_entry(Entry { data, ..Default::default() })
     }
 
     /// Whether a leader may write another batch ahead of what is committed.
@@ -300,10 +290,8 @@ impl Consensus {
     }
 
     fn propose_entry(&mut self, entry: Entry) -> bool {
-        let mut message = Message::default();
-        message.msg_type = MessageType::MsgPropose;
-        message.from = self.id;
-        message.set_entries(vec![entry].into());
+        let entries = vec![entry].into();
+        let message = Message { msg_type: MessageType::MsgPropose, from: self.id, entries, ..Default::default() };
         self.raw.raft.step(message).is_ok()
     }
 
@@ -423,7 +411,7 @@ impl Consensus {
         });
         round.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
         if !ready.snapshot().is_empty() {
-            let point = snapshot_point(ready.snapshot());
+            let point = snapshot_from_raft(ready.snapshot());
             self.raw.mut_store().reset(point.index, point.term);
             self.joint = Joint::of(&point.conf_state, self.id);
             round.snapshot = Some(point);

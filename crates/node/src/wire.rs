@@ -3,7 +3,7 @@
 //! Looks at the shape of everything in them that is decoded now or later, so that nothing a peer sends can exhaust a thread's
 //! stack, here or on any member that applies it.
 
-use crate::consensus::{check_entries, is_append as carries_log};
+use crate::consensus::{MessageClass, check_entries, classify};
 use bytes::Bytes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage};
@@ -21,7 +21,7 @@ pub fn peer_message(bytes: Bytes) -> Result<PeerMessage, NoMessage> {
 
 /// Whether it carries a part of the log.
 pub fn is_append(message: &PeerMessage) -> bool {
-    matches!(&message.kind, Some(Kind::Raft(message)) if carries_log(message))
+    matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
 /// What a snapshot begins with.

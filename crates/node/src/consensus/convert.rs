@@ -3,6 +3,7 @@
 //! Raft's own decoder never sees bytes from the network: messages arrive as ours, are checked here, and only then become
 //! raft's. Invariant: an append whose entries do not follow its own position passes in neither direction.
 
+use crate::api::SnapshotPoint;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage, SnapshotMeta};
@@ -10,7 +11,7 @@ use quorate_proto::shape::{FLAT, MessageShape, QUORATEPB_COMMAND, QUORATEPB_COMM
 use quorate_store::shape::{self, Malformed, TXN_LEVELS_MAX};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
-    Snapshot,
+    Snapshot, SnapshotMetadata,
 };
 
 /// Entries of one append message together at the most, bytes.
@@ -50,13 +51,22 @@ pub(crate) fn conf_state_from_raft(conf_state: &raft::eraftpb::ConfState) -> Con
 
 /// The same, for raft.
 pub(crate) fn conf_state_to_raft(conf_state: &ConfState) -> raft::eraftpb::ConfState {
-    let mut raft_conf_state = raft::eraftpb::ConfState::default();
-    raft_conf_state.voters = conf_state.voters.clone();
-    raft_conf_state.learners = conf_state.learners.clone();
-    raft_conf_state.voters_outgoing = conf_state.voters_outgoing.clone();
-    raft_conf_state.learners_next = conf_state.learners_next.clone();
-    raft_conf_state.auto_leave = conf_state.auto_leave;
-    raft_conf_state
+    let ConfState { voters, learners, voters_outgoing, learners_next, auto_leave } = conf_state.clone();
+    raft::eraftpb::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave, ..Default::default() }
+}
+
+/// The position of raft's snapshot.
+pub(crate) fn snapshot_from_raft(snapshot: &Snapshot) -> SnapshotPoint {
+    let metadata = snapshot.get_metadata();
+    let conf_state = conf_state_from_raft(metadata.get_conf_state());
+    SnapshotPoint { index: metadata.index, term: metadata.term, conf_state }
+}
+
+/// Raft's snapshot at a position. It has no data: the store travels beside it.
+pub(crate) fn snapshot_to_raft(point: &SnapshotPoint) -> Snapshot {
+    let conf_state = Some(conf_state_to_raft(&point.conf_state)).into();
+    let metadata = SnapshotMetadata { index: point.index, term: point.term, conf_state, ..Default::default() };
+    Snapshot { metadata: Some(metadata).into(), ..Default::default() }
 }
 
 /// An entry for the log and the wire; shares the data.
@@ -72,17 +82,13 @@ pub(crate) fn entry_from_raft(entry: &Entry) -> LogEntry {
 
 /// An entry for raft; `None` when its kind is not one that members write.
 pub(crate) fn entry_to_raft(entry: &LogEntry) -> Option<Entry> {
-    let mut raft_entry = Entry::default();
-    raft_entry.entry_type = match entry.entry_type {
+    let LogEntry { entry_type, term, index, data, context } = entry.clone();
+    let entry_type = match entry_type {
         0 => EntryType::EntryNormal,
         2 => EntryType::EntryConfChangeV2,
         _ => return None,
     };
-    raft_entry.term = entry.term;
-    raft_entry.index = entry.index;
-    raft_entry.data = entry.data.clone();
-    raft_entry.context = entry.context.clone();
-    Some(raft_entry)
+    Some(Entry { entry_type, term, index, data, context, ..Default::default() })
 }
 
 /// Whether the entries follow `index` and `log_term` one by one, with terms that never fall.
@@ -102,10 +108,6 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
 /// a receiver that took it would acknowledge entries that it lacks. Dropping is safe, since any message may get lost.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
-    let snapshot = message.snapshot.as_ref().map(|snapshot| {
-        let point = super::log::snapshot_point(snapshot);
-        SnapshotMeta { index: point.index, term: point.term, conf_state: Some(point.conf_state) }
-    });
     let mut converted = RaftMessage {
         message_type: message.msg_type as u32,
         to: message.to,
@@ -116,7 +118,7 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
         entries: Vec::new(),
         commit: message.commit,
         commit_term: message.commit_term,
-        snapshot,
+        snapshot: message.snapshot.as_ref().map(|snapshot| snapshot_from_raft(snapshot).into()),
         request_snapshot: message.request_snapshot,
         reject: message.reject,
         reject_hint: message.reject_hint,
@@ -160,11 +162,8 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
         return None;
     }
     if message_type == MessageType::MsgAppend {
-        let follow = entries_follow(
-            message.index,
-            message.log_term,
-            message.entries.iter().map(|entry| (entry.index, entry.term)),
-        );
+        let positions = message.entries.iter().map(|entry| (entry.index, entry.term));
+        let follow = entries_follow(message.index, message.log_term, positions);
         if !follow || message.entries.last().is_some_and(|last| last.term > message.term) {
             return None;
         }
@@ -173,33 +172,28 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
         return None;
     }
     let entries = message.entries.iter().map(entry_to_raft).collect::<Option<Vec<Entry>>>()?;
-    let mut converted = Message::default();
-    converted.msg_type = message_type;
-    converted.to = message.to;
-    converted.from = message.from;
-    converted.term = message.term;
-    converted.log_term = message.log_term;
-    converted.index = message.index;
-    converted.set_entries(entries.into());
-    converted.commit = message.commit;
-    converted.commit_term = message.commit_term;
-    converted.request_snapshot = message.request_snapshot;
-    converted.reject = message.reject;
-    converted.reject_hint = message.reject_hint;
-    converted.context = message.context;
-    converted.priority = message.priority;
-    if let Some(meta) = message.snapshot {
-        let mut snapshot = Snapshot::default();
-        let metadata = snapshot.mut_metadata();
-        metadata.index = meta.index;
-        metadata.term = meta.term;
-        metadata.set_conf_state(conf_state_to_raft(&meta.conf_state.unwrap_or_default()));
-        if metadata.index == 0 {
-            return None;
-        }
-        converted.set_snapshot(snapshot);
-    }
-    Some(converted)
+    let snapshot = match message.snapshot {
+        Some(SnapshotMeta { index: 0, .. }) => return None,
+        meta => meta.map(|meta| snapshot_to_raft(&meta.into())),
+    };
+    Some(Message {
+        msg_type: message_type,
+        to: message.to,
+        from: message.from,
+        term: message.term,
+        log_term: message.log_term,
+        index: message.index,
+        entries: entries.into(),
+        commit: message.commit,
+        commit_term: message.commit_term,
+        snapshot: snapshot.into(),
+        request_snapshot: message.request_snapshot,
+        reject: message.reject,
+        reject_hint: message.reject_hint,
+        context: message.context,
+        priority: message.priority,
+        ..Default::default()
+    })
 }
 
 /// Raft's change of members as it stands in an entry. Decoded by prost, since entries come from the network.
@@ -242,8 +236,7 @@ pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
 /// Decodes an entry's change of members; `None` when it is none that members write.
 pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
     let entry = MembersEntry::decode(data).ok()?;
-    let mut change = ConfChangeV2::default();
-    change.transition = match entry.transition {
+    let transition = match entry.transition {
         0 => ConfChangeTransition::Auto,
         1 => ConfChangeTransition::Implicit,
         2 => ConfChangeTransition::Explicit,
@@ -251,16 +244,13 @@ pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
     };
     let mut steps = Vec::with_capacity(entry.changes.len());
     for step in &entry.changes {
-        let mut single = ConfChangeSingle::default();
-        single.change_type = match step.change_type {
+        let change_type = match step.change_type {
             0 => ConfChangeType::AddNode,
             1 => ConfChangeType::RemoveNode,
             2 => ConfChangeType::AddLearnerNode,
             _ => return None,
         };
-        single.node_id = step.node_id;
-        steps.push(single);
+        steps.push(ConfChangeSingle { change_type, node_id: step.node_id, ..Default::default() });
     }
-    change.set_changes(steps.into());
-    Some((change, entry.context))
+    Some((ConfChangeV2 { transition, changes: steps.into(), ..Default::default() }, entry.context))
 }

@@ -5,7 +5,7 @@
 //! the entry before the first one is known.
 
 use crate::api::{HardState, SnapshotPoint};
-use crate::consensus::convert::{conf_state_from_raft, conf_state_to_raft};
+use crate::consensus::convert::{conf_state_to_raft, snapshot_to_raft};
 use quorate_proto::quoratepb::ConfState;
 use raft::eraftpb::{Entry, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -122,12 +122,9 @@ fn entry_bytes(entry: &Entry) -> usize {
 
 impl Storage for MemoryLog {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let (hard_state, conf_state) = &self.initial;
-        let mut raft_hard_state = raft::eraftpb::HardState::default();
-        raft_hard_state.term = hard_state.term;
-        raft_hard_state.vote = hard_state.vote;
-        raft_hard_state.commit = hard_state.commit;
-        Ok(RaftState::new(raft_hard_state, conf_state_to_raft(conf_state)))
+        let (HardState { term, vote, commit }, ref conf_state) = self.initial;
+        let hard_state = raft::eraftpb::HardState { term, vote, commit, ..Default::default() };
+        Ok(RaftState::new(hard_state, conf_state_to_raft(conf_state)))
     }
 
     fn entries(
@@ -184,27 +181,12 @@ impl Storage for MemoryLog {
         };
         match &self.snapshot {
             Some(point) if point.index >= request_index && point.index >= self.start.0 && names_receiver(point) => {
-                let mut snapshot = Snapshot::default();
-                let metadata = snapshot.mut_metadata();
-                metadata.index = point.index;
-                metadata.term = point.term;
-                metadata.set_conf_state(conf_state_to_raft(&point.conf_state));
-                Ok(snapshot)
+                Ok(snapshot_to_raft(point))
             }
             _ => {
                 self.snapshot_wanted.set(true);
                 Err(raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable))
             }
         }
-    }
-}
-
-/// The position of raft's snapshot.
-pub(crate) fn snapshot_point(snapshot: &Snapshot) -> SnapshotPoint {
-    let metadata = snapshot.get_metadata();
-    SnapshotPoint {
-        index: metadata.index,
-        term: metadata.term,
-        conf_state: conf_state_from_raft(metadata.get_conf_state()),
     }
 }

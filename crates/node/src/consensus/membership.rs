@@ -64,10 +64,8 @@ impl Consensus {
     }
 
     fn append_change(&mut self, change: MembersEntry) -> bool {
-        let mut entry = Entry::default();
-        entry.entry_type = EntryType::EntryConfChangeV2;
-        entry.data = change.encode_to_vec().into();
-        self.propose_entry(entry)
+        let data = change.encode_to_vec().into();
+        self.propose_entry(Entry { entry_type: EntryType::EntryConfChangeV2, data, ..Default::default() })
     }
 
     /// Whether a joint configuration is to be left, as of the last entry that was handed out.

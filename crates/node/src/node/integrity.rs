@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{Command, DigestCheck, DigestReport, RaftMessage, RepairRequest, SnapshotMeta};
+use quorate_proto::quoratepb::{Command, DigestCheck, DigestReport, RaftMessage, RepairRequest};
 use quorate_store::auth::cluster_caller;
 use std::collections::BTreeMap;
 
@@ -192,13 +192,11 @@ impl Node {
         self.integrity.askers = waiting;
         let ready: BTreeMap<u64, u64> = ready;
         for to in ready.into_keys() {
-            let snapshot =
-                SnapshotMeta { index: point.index, term: point.term, conf_state: Some(point.conf_state.clone()) };
             let message = RaftMessage {
                 message_type: REPAIR,
                 from: self.config.id,
                 to,
-                snapshot: Some(snapshot),
+                snapshot: Some(point.clone().into()),
                 ..RaftMessage::default()
             };
             self.effects.push(Effect::SendSnapshot { to, message });
@@ -210,8 +208,7 @@ impl Node {
         let Some(meta) = &message.snapshot else { return };
         let is_wanted = self.integrity.is_broken && self.integrity.installing.is_none() && self.installing.is_none();
         if is_wanted && meta.index >= self.applied {
-            let conf_state = meta.conf_state.clone().unwrap_or_default();
-            let point = SnapshotPoint { index: meta.index, term: meta.term, conf_state };
+            let point = SnapshotPoint::from(meta.clone());
             self.integrity.installing = Some(point.clone());
             self.effects.push(Effect::InstallSnapshot(point));
         }
