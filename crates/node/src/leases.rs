@@ -5,7 +5,7 @@
 //! stands exactly once in `waiting` (at its deadline) or in `proposed` (at the time of the next attempt, in case nothing comes
 //! of the proposed expiry).
 
-use quorate_proto::quoratepb::LeaseRecord;
+use quorate_proto::quoratepb::{LeaseExpire, LeaseRecord};
 use quorate_store::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,13 +25,6 @@ pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     waiting: BTreeSet<(u64, i64)>,
     proposed: BTreeSet<(u64, i64)>,
-}
-
-/// A lease whose time is over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DueLease {
-    pub(crate) id: i64,
-    pub(crate) renewals: u64,
 }
 
 impl LeaseClocks {
@@ -95,8 +88,8 @@ impl LeaseClocks {
     }
 
     /// Takes leases whose time is over, so many that at most `proposed_max` are proposed at once. One that is neither
-    /// ended nor renewed by `retry_ms` comes again.
-    pub(crate) fn take_due(&mut self, now_ms: u64, retry_ms: u64, proposed_max: usize) -> Vec<DueLease> {
+    /// ended nor renewed by `retry_ms` comes again. The caller fills in the term.
+    pub(crate) fn take_due(&mut self, now_ms: u64, retry_ms: u64, proposed_max: usize) -> Vec<LeaseExpire> {
         assert!(retry_ms > now_ms, "a retry at once would never end");
         let mut due = Vec::new();
         while let Some(&(due_ms, id)) = self.proposed.first()
@@ -115,11 +108,11 @@ impl LeaseClocks {
         due
     }
 
-    fn propose(&mut self, id: i64, retry_ms: u64) -> DueLease {
+    fn propose(&mut self, id: i64, retry_ms: u64) -> LeaseExpire {
         let clock = self.by_id.get_mut(&id).expect("both orders name only leases of by_id");
         clock.retry_ms = Some(retry_ms);
         self.proposed.insert((retry_ms, id));
-        DueLease { id, renewals: clock.renewals }
+        LeaseExpire { id, term: 0, renewals: clock.renewals }
     }
 }
 

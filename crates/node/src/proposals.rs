@@ -9,7 +9,7 @@ use crate::consensus::ENTRY_OVERHEAD_BYTES;
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, Forward, ForwardRefused, ForwardRejected};
+use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Committed commands that the store has not applied; beyond, new commands are refused. As many as may wait at one member: one
@@ -138,10 +138,8 @@ impl Proposals {
     }
 
     /// Queues what this leader asks for by itself (expiries, promotions); it is little, see the callers' bounds.
-    pub(crate) fn add_own(&mut self, now_ms: u64, commands: impl Iterator<Item = Command>) {
-        for command in commands {
-            self.push(now_ms, command, Origin::Here);
-        }
+    pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
+        self.push(now_ms, Command { id: 0, operation: Some(operation), caller }, Origin::Here);
     }
 
     fn push(&mut self, since_ms: u64, command: Command, origin: Origin) {
@@ -188,7 +186,7 @@ impl Proposals {
         for written in &mut self.written {
             written.commands.retain(is_wanted);
         }
-        ids.iter().for_each(|id| self.forget_forwarded(*id));
+        ids.iter().for_each(|id| drop(self.take_forwarded(*id)));
     }
 
     /// Whether nothing waits.
@@ -266,10 +264,8 @@ impl Proposals {
     }
 
     fn forget_sent(&mut self, sent_ms: u64, id: u64) {
-        if self.forwarded.get(&id).is_some_and(|forwarded| forwarded.sent_ms == sent_ms)
-            && let Some(forwarded) = self.forwarded.remove(&id)
-        {
-            self.forwarded_bytes -= forwarded.bytes;
+        if self.forwarded.get(&id).is_some_and(|forwarded| forwarded.sent_ms == sent_ms) {
+            self.take_forwarded(id);
         }
     }
 
@@ -282,10 +278,9 @@ impl Proposals {
         for id in rejected.ids.iter().rev() {
             let matches = |forwarded: &Forwarded| forwarded.to == from && forwarded.sequence == rejected.sequence;
             if self.forwarded.get(id).is_some_and(matches)
-                && let Some(Forwarded { command, bytes, since_ms, .. }) = self.forwarded.remove(id)
+                && let Some(waiting) = self.take_forwarded(*id)
             {
-                self.forwarded_bytes -= bytes;
-                self.queue_of(&command).push_front(Waiting { command, bytes, since_ms, origin: Origin::Here });
+                self.queue_of(&waiting.command).push_front(waiting);
             }
         }
         self.forward_held |= from == leader;
@@ -296,15 +291,16 @@ impl Proposals {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
         if is_meant {
-            self.forget_forwarded(refused.id);
+            self.take_forwarded(refused.id);
         }
         is_meant
     }
 
-    fn forget_forwarded(&mut self, id: u64) {
-        if let Some(forwarded) = self.forwarded.remove(&id) {
-            self.forwarded_bytes -= forwarded.bytes;
-        }
+    /// Forgets that a command was forwarded. Returns it in the form in which it can wait again.
+    fn take_forwarded(&mut self, id: u64) -> Option<Waiting> {
+        let Forwarded { command, bytes, since_ms, .. } = self.forwarded.remove(&id)?;
+        self.forwarded_bytes -= bytes;
+        Some(Waiting { command, bytes, since_ms, origin: Origin::Here })
     }
 
     /// Forwarding may be tried (again): a tick passed, or somebody else leads.
@@ -346,8 +342,7 @@ impl Proposals {
         }
         let (mut ids, mut foreign) = (Vec::new(), Vec::new());
         for queue in [&mut self.waiting, &mut self.changes] {
-            while let Some(oldest) = queue.front()
-                && oldest.since_ms.saturating_add(config.waiting_ms_max) <= now_ms
+            while queue.front().is_some_and(is_late)
                 && let Some(waiting) = queue.pop_front()
             {
                 match waiting.origin {
@@ -385,9 +380,8 @@ impl Proposals {
         };
         let lost: Vec<u64> = self.forwarded.iter().filter(|(_, sent)| is_lost(sent)).map(|(&id, _)| id).collect();
         for id in lost.into_iter().rev() {
-            if let Some(Forwarded { command, bytes, since_ms, .. }) = self.forwarded.remove(&id) {
-                self.forwarded_bytes -= bytes;
-                self.waiting.push_front(Waiting { command, bytes, since_ms, origin: Origin::Here });
+            if let Some(waiting) = self.take_forwarded(id) {
+                self.waiting.push_front(waiting);
             }
         }
     }
@@ -400,7 +394,7 @@ impl Proposals {
 
     /// A committed change of members goes to the store.
     pub(crate) fn committed_change(&mut self, id: u64) {
-        self.forget_forwarded(id);
+        self.take_forwarded(id);
     }
 
     /// A committed batch goes to the store. Answers whether it may change the state: whether it holds more than the
@@ -411,10 +405,8 @@ impl Proposals {
         for (id, command) in Commands(batch) {
             commands += 1;
             changes = changes || id != 0 || !is_comparing(command);
-            if !self.forwarded.is_empty()
-                && let Some(forwarded) = self.forwarded.remove(&id)
-            {
-                self.forwarded_bytes -= forwarded.bytes;
+            if !self.forwarded.is_empty() {
+                self.take_forwarded(id);
             }
         }
         let bytes = batch.len() + ENTRY_OVERHEAD_BYTES;

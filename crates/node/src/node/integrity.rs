@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{Command, DigestCheck, DigestReport, RaftMessage, RepairRequest};
+use quorate_proto::quoratepb::{DigestCheck, DigestReport, RaftMessage, RepairRequest};
 use quorate_store::auth::cluster_caller;
 use std::collections::BTreeMap;
 
@@ -60,11 +60,6 @@ pub(super) fn is_repair(message: &RaftMessage) -> bool {
     message.message_type == REPAIR
 }
 
-fn alarm(member_id: u64, action: AlarmAction) -> Command {
-    let request = AlarmRequest { action: action as i32, member_id, alarm: AlarmType::Corrupt as i32 };
-    Command { id: 0, operation: Some(Operation::Alarm(request)), caller: Some(cluster_caller()) }
-}
-
 impl Node {
     /// The store turned out wrong, and has stopped applying.
     pub(super) fn store_broken(&mut self, now_ms: u64) {
@@ -91,8 +86,7 @@ impl Node {
     /// A round was opened, and this is what the store came to there.
     pub(super) fn report_digest(&mut self, now_ms: u64, index: u64, digest: u64) {
         let report = DigestReport { member_id: self.config.id, index, digest };
-        let command = Command { id: 0, operation: Some(Operation::DigestReport(report)), caller: None };
-        self.proposals.add_own(now_ms, std::iter::once(command));
+        self.proposals.add_own(now_ms, Operation::DigestReport(report), None);
     }
 
     /// Whether this member must not give its store to others.
@@ -124,8 +118,7 @@ impl Node {
             rounds.opened_at = Some(commit);
             let members = self.consensus.members().iter().map(|member| member.id);
             rounds.lagging = members.filter(|id| !has_all(id)).collect();
-            let command = Command { id: 0, operation: Some(Operation::DigestCheck(DigestCheck {})), caller: None };
-            self.proposals.add_own(now_ms, std::iter::once(command));
+            self.proposals.add_own(now_ms, Operation::DigestCheck(DigestCheck {}), None);
         }
     }
 
@@ -134,8 +127,9 @@ impl Node {
         if self.integrity.is_broken != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
             self.integrity.alarm_tick = self.ticks + election_ticks;
             let action = if self.integrity.is_broken { AlarmAction::Activate } else { AlarmAction::Deactivate };
-            let command = alarm(self.config.id, action);
-            self.proposals.add_own(now_ms, std::iter::once(command));
+            let request =
+                AlarmRequest { action: action as i32, member_id: self.config.id, alarm: AlarmType::Corrupt as i32 };
+            self.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
         }
         if self.integrity.is_broken {
             self.consensus.store_stopped();

@@ -16,7 +16,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::forward_refused::Reason;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{Command, ForwardRefused, MemberChange};
+use quorate_proto::quoratepb::{ForwardRefused, MemberChange};
 use quorate_store::members::decode_change;
 
 /// Raft's numbers of its kinds of changes.
@@ -183,8 +183,7 @@ impl Node {
         if let Some((id, replaces)) = self.consensus.members().auto_promoted().find(is_ready) {
             let member = Some(Member { id, ..Member::default() });
             let change = MemberChange { member, action: Action::Promote as i32, replaces, ..MemberChange::default() };
-            let command = Command { id: 0, operation: Some(Operation::MemberChange(change)), caller: None };
-            self.proposals.add_own(now_ms, std::iter::once(command));
+            self.proposals.add_own(now_ms, Operation::MemberChange(change), None);
         }
     }
 }

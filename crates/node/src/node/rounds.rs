@@ -6,8 +6,8 @@
 
 use super::{Node, Role};
 use crate::reads::{Asked, RETRY_TICKS};
+use quorate_proto::quoratepb::LeaseExpire;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, LeaseExpire};
 
 /// Lease expiries proposed and not applied at the most.
 const EXPIRIES_MAX: usize = 1_000;
@@ -99,12 +99,8 @@ impl Node {
         }
         let retry_ms = now_ms + (EXPIRY_RETRY_TICKS * self.config.tick_ms).max(1);
         let term = self.consensus.term();
-        let due = self.leases.take_due(now_ms, retry_ms, EXPIRIES_MAX);
-        let commands = due.into_iter().map(|lease| Command {
-            id: 0,
-            operation: Some(Operation::LeaseExpire(LeaseExpire { id: lease.id, term, renewals: lease.renewals })),
-            caller: None,
-        });
-        self.proposals.add_own(now_ms, commands);
+        for expiry in self.leases.take_due(now_ms, retry_ms, EXPIRIES_MAX) {
+            self.proposals.add_own(now_ms, Operation::LeaseExpire(LeaseExpire { term, ..expiry }), None);
+        }
     }
 }
