@@ -381,7 +381,7 @@ impl<W> Applier<W> {
         let position = self.store.position();
         let index = point.index;
         self.tell(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
-        if let Some(mut held) = self.held.take() {
+        if let Some(held) = self.held.take() {
             self.news.push(News::Replaced(index));
             self.tell_own_alarm();
             self.entries.extend(held.release(index));

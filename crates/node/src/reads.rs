@@ -118,13 +118,8 @@ impl Reads {
     pub(crate) fn take_expired(&mut self, before_ms: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         if let Some(round) = &mut self.round {
-            round.tickets.retain(|ticket| {
-                let keep = ticket.since_ms > before_ms;
-                if !keep {
-                    expired.push(ticket.number);
-                }
-                keep
-            });
+            let late = round.tickets.extract_if(.., |ticket| ticket.since_ms <= before_ms);
+            expired.extend(late.map(|ticket| ticket.number));
             if round.tickets.is_empty() {
                 self.round = None;
             }

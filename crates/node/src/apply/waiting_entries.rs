@@ -33,10 +33,7 @@ impl WaitingEntries {
     }
 
     /// Gives back what lies behind `index`, which is all that the new store holds.
-    pub(super) fn release(&mut self, index: u64) -> Vec<CommittedEntry> {
-        self.bytes = 0;
-        let mut entries = Vec::from(std::mem::take(&mut self.entries));
-        entries.retain(|entry| entry.index > index);
-        entries
+    pub(super) fn release(self, index: u64) -> impl Iterator<Item = CommittedEntry> {
+        self.entries.into_iter().filter(move |entry| entry.index > index)
     }
 }
