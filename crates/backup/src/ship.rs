@@ -124,21 +124,6 @@ impl Shipper {
             (self.run, self.done) = (0, None);
             return Ok(Turn::default());
         };
-        let mut turn = self.turn_of(order, mark, now, view, depot)?;
-        if let Some(mark) = &mut turn.mark {
-            mark.order = Some(order.clone());
-        }
-        Ok(turn)
-    }
-
-    fn turn_of(
-        &mut self,
-        order: &BackupOrder,
-        mark: &BackupMark,
-        now: Now,
-        view: &BackupView,
-        depot: &dyn Depot,
-    ) -> Result<Turn, DiskError> {
         if order.run != self.run {
             self.begin(order, mark, now);
         }
@@ -148,9 +133,11 @@ impl Shipper {
         if order.encrypted && self.key.is_none() {
             return Ok(Turn::default());
         }
+        let with_order = |mark| BackupMark { order: Some(order.clone()), ..mark };
         if mark.member != self.own_id {
             self.done = None;
-            return self.consider(now, view, mark);
+            let claim = self.consider(now, view, mark)?;
+            return Ok(Turn { mark: claim.map(with_order), is_behind: false });
         }
         let mut done = self.done.take().unwrap_or_else(|| {
             self.recent.clear();
@@ -167,7 +154,7 @@ impl Shipper {
         }
         let is_news = done.problem != mark.problem || done.base_index != mark.base_index;
         let is_due = now.ms >= self.told_ms + MARK_INTERVAL_MS || (is_news && now.ms >= self.told_ms + RETRY_MS_MIN);
-        let mark = (done != *mark && is_due).then(|| done.clone());
+        let mark = (done != *mark && is_due).then(|| with_order(done.clone()));
         if mark.is_some() {
             self.told_ms = now.ms;
         }
@@ -184,11 +171,11 @@ impl Shipper {
         self.recent.clear();
     }
 
-    /// Whether to take over from another member.
-    fn consider(&mut self, now: Now, view: &BackupView, mark: &BackupMark) -> Result<Turn, DiskError> {
+    /// Whether to take over from another member: the mark that claims the work.
+    fn consider(&mut self, now: Now, view: &BackupView, mark: &BackupMark) -> Result<Option<BackupMark>, DiskError> {
         if view.is_covered_by(mark) && mark.member != 0 {
             self.seen.1 = now.ms;
-            return Ok(Turn::default());
+            return Ok(None);
         }
         let patience_ms = match mark {
             BackupMark { member: 0, .. } => 0,
@@ -199,16 +186,15 @@ impl Shipper {
         let waited_ms = now.ms.saturating_sub(self.seen.1).saturating_sub(now.rank * STAGGER_MS);
         let is_told = self.told_ms > 0 && now.ms < self.told_ms + PATIENCE_GONE_MS;
         if is_told || waited_ms < patience_ms || now.ms < self.seen.1 + now.rank * STAGGER_MS {
-            return Ok(Turn::default());
+            return Ok(None);
         }
         let first = self.log.read(mark.index + 1, view.applied_index, 1)?.first().map(|entry| entry.index);
         if first.is_some_and(|first| first > mark.index + 1) && waited_ms < LACKING_FACTOR * patience_ms.max(STAGGER_MS)
         {
-            return Ok(Turn::default());
+            return Ok(None);
         }
         self.told_ms = now.ms;
-        let claim = BackupMark { member: self.own_id, problem: String::new(), ..mark.clone() };
-        Ok(Turn { mark: Some(claim), is_behind: false })
+        Ok(Some(BackupMark { member: self.own_id, problem: String::new(), ..mark.clone() }))
     }
 
     /// Uploads the next part of the log, if it is time; whether there is more.
