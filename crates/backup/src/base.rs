@@ -76,27 +76,25 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Takes the next piece; its records go into `seed`. Answers how many there were.
-    pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, seed: &mut StoreSeed) -> Result<u64, ReadError> {
+    /// Takes the next piece; its records go into `seed`.
+    pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, seed: &mut StoreSeed) -> Result<(), ReadError> {
         let index = if self.number == 0 { head.first } else { self.index };
         if head.number != self.number || head.first != index || self.is_whole {
             return Err(PieceError::Damaged("pieces of a copy are missing, or in another order").into());
         }
         (self.number, self.index) = (self.number + 1, index);
-        let mut count = 0;
         match kind_of(head)? {
             Kind::Checkpoint => self.encoded.extend_from_slice(&body),
             Kind::Records => {
                 while !body.is_empty() {
                     let BackupRecord { main, sub, deletion, key_value } = take_message(&mut body)?;
                     seed.append(Revision { main, sub }, deletion, &key_value)?;
-                    count += 1;
                 }
             }
             Kind::End => self.is_whole = true,
             Kind::Log => return Err(PieceError::Damaged("a copy of the store holds a piece of the log").into()),
         }
-        Ok(count)
+        Ok(())
     }
 
     /// The checkpoint of the copied store. Complete behind the last piece only.

@@ -123,17 +123,12 @@ impl Run {
 
     /// The newest copy from which a moment can be reached, if the names say so; what is inside may be a little older.
     fn base_for(&self, target: Target) -> Option<BaseName> {
-        let stretches = self.stretches();
-        let stretch = stretches.iter().rfind(|stretch| match target {
-            Target::End => true,
-            Target::Revision(revision) => stretch.from.revision <= revision,
-            Target::Time(unix_s) => stretch.from.unix_s <= unix_s,
-        })?;
-        let is_before = |base: &&BaseName| match target {
+        let is_before = |base: &BaseName| match target {
             Target::End => true,
             Target::Revision(revision) => base.revision <= revision,
             Target::Time(unix_s) => base.unix_s <= unix_s,
         };
+        let stretch = self.stretches().into_iter().rfind(|stretch| is_before(&stretch.from))?;
         self.bases.iter().rfind(|base| is_before(base) && base.index <= stretch.last).copied()
     }
 }

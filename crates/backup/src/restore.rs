@@ -120,7 +120,6 @@ impl<'a> Source<'a> {
             accepts_differences: self.accepts_differences,
         };
         let (mut done, mut attempts, mut applied) = (0, 0, 0);
-        replay.begin(store);
         while !replay.is_reached(store) {
             match self.replay_listed(store, &mut replay, &mut done, progress) {
                 Ok(()) => break,
@@ -194,10 +193,6 @@ struct Replay {
 }
 
 impl Replay {
-    fn begin(&mut self, store: &Store) {
-        self.reached.index = store.reader().applied_index();
-    }
-
     fn is_reached(&self, store: &Store) -> bool {
         matches!(self.target, Target::Revision(wanted) if store.reader().revision() >= wanted)
     }
