@@ -10,79 +10,61 @@ use quorate_backend::status::Status;
 use quorate_text::size_text;
 use serde_json::Value;
 
-/// An answer in all its forms.
-struct Answer<'a> {
-    /// Names in the simple form's order, for tables.
-    heading: &'a [&'a str],
-    cells: Vec<String>,
-    fields: Vec<(&'a str, String)>,
-    json: Vec<(&'a str, Value)>,
+/// One figure of an answer, with its name in each form.
+struct Figure {
+    heading: &'static str,
+    field: &'static str,
+    json: &'static str,
+    value: Value,
+    /// What the simple form and tables show.
+    cell: String,
 }
 
-impl Answer<'_> {
-    fn render(&self, form: Format) -> Result<String, Failure> {
-        Ok(match form {
-            Format::Simple => format!("{}\n", self.cells.join(", ")),
-            Format::Fields => self.fields.iter().map(|(name, value)| format!("\"{name}\" : {value}\n")).collect(),
-            Format::Json => {
-                let pairs: Vec<String> =
-                    self.json.iter().map(|(name, value)| format!("{}:{value}", Value::from(*name))).collect();
-                format!("{{{}}}\n", pairs.join(","))
-            }
-            Format::Protobuf => {
-                return Err(Failure::new(crate::ctl::failure::FEATURE, "protobuf not supported as output format"));
-            }
-            Format::Table => draw(self.heading, std::slice::from_ref(&self.cells)),
-        })
-    }
+/// A figure whose cell is its plain value.
+fn figure(heading: &'static str, field: &'static str, json: &'static str, value: impl Into<Value>) -> Figure {
+    let value = value.into();
+    Figure { heading, field, json, cell: plain(&value), value }
+}
+
+/// A number, or a text without quotes.
+fn plain(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+fn render(figures: &[Figure], form: Format) -> Result<String, Failure> {
+    let texts = |text: fn(&Figure) -> String| figures.iter().map(text).collect::<Vec<_>>();
+    let cells = texts(|figure| figure.cell.clone());
+    Ok(match form {
+        Format::Simple => format!("{}\n", cells.join(", ")),
+        Format::Fields => texts(|figure| format!("\"{}\" : {}\n", figure.field, plain(&figure.value))).concat(),
+        Format::Json => format!("{{{}}}\n", texts(|figure| format!("\"{}\":{}", figure.json, figure.value)).join(",")),
+        Format::Protobuf => {
+            return Err(Failure::new(crate::ctl::failure::FEATURE, "protobuf not supported as output format"));
+        }
+        Format::Table => draw(&figures.iter().map(|figure| figure.heading).collect::<Vec<_>>(), &[cells]),
+    })
 }
 
 /// A file's figures.
 pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
-    let Status { hash, revision, total_keys, total_bytes, version } = status;
-    Answer {
-        heading: &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"],
-        cells: vec![
-            format!("{hash:x}"),
-            revision.to_string(),
-            total_keys.to_string(),
-            size_text(*total_bytes),
-            version.clone(),
-        ],
-        fields: vec![
-            ("Hash", hash.to_string()),
-            ("Revision", revision.to_string()),
-            ("Keys", total_keys.to_string()),
-            ("Size", total_bytes.to_string()),
-            ("Version", version.clone()),
-        ],
-        json: vec![
-            ("hash", (*hash).into()),
-            ("revision", (*revision).into()),
-            ("totalKey", (*total_keys).into()),
-            ("totalSize", (*total_bytes).into()),
-            ("version", version.clone().into()),
-        ],
-    }
-    .render(form)
+    let figures = [
+        Figure { cell: format!("{:x}", status.hash), ..figure("HASH", "Hash", "hash", status.hash) },
+        figure("REVISION", "Revision", "revision", status.revision),
+        figure("TOTAL KEYS", "Keys", "totalKey", status.total_keys),
+        Figure { cell: size_text(status.total_bytes), ..figure("TOTAL SIZE", "Size", "totalSize", status.total_bytes) },
+        figure("VERSION", "Version", "version", status.version.as_str()),
+    ];
+    render(&figures, form)
 }
 
 /// A file's HashKV.
 pub(super) fn hash(hash: FileHash, form: Format) -> Result<String, Failure> {
-    let FileHash { hash, hash_revision, compact_revision } = hash;
-    let texts = [hash.to_string(), hash_revision.to_string(), compact_revision.to_string()];
-    let names = ["Hash", "Hash revision", "Compact revision"];
-    Answer {
-        heading: &["HASH", "HASH REVISION", "COMPACT REVISION"],
-        cells: texts.to_vec(),
-        fields: std::iter::zip(names, texts.clone()).collect(),
-        json: vec![
-            ("hash", hash.into()),
-            ("hashRevision", hash_revision.into()),
-            ("compactRevision", compact_revision.into()),
-        ],
-    }
-    .render(form)
+    let figures = [
+        figure("HASH", "Hash", "hash", hash.hash),
+        figure("HASH REVISION", "Hash revision", "hashRevision", hash.hash_revision),
+        figure("COMPACT REVISION", "Compact revision", "compactRevision", hash.compact_revision),
+    ];
+    render(&figures, form)
 }
 
 #[cfg(test)]
