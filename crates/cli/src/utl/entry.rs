@@ -40,19 +40,11 @@ fn choose(root: &'static Command<Action>, program: &'static str, arguments: &[St
         print!("{answer}");
         return 0;
     }
-    match select(root, program, arguments) {
-        Selection::Run(action, values) => run(*action, &values, root, program, arguments),
-        selection => show(selection, program),
-    }
-}
-
-fn run(
-    action: Action,
-    values: &Values,
-    root: &'static Command<Action>,
-    program: &'static str,
-    arguments: &[String],
-) -> i32 {
+    let (action, values) = match select(root, program, arguments) {
+        Selection::Run(action, values) => (*action, values),
+        selection => return show(selection, program),
+    };
+    let misused = |message| refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program);
     match action {
         Action::Help => show(help_topic(root, program, &values.words), program),
         Action::Version => {
@@ -67,13 +59,13 @@ fn run(
                 print!("{script}");
                 0
             }
-            Err(message) => refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program),
+            Err(message) => misused(message),
         },
         Action::Run { required, words, run } => {
-            if let Some(message) = misuse(values, required, words) {
-                return refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program);
+            if let Some(message) = misuse(&values, required, words) {
+                return misused(message);
             }
-            match run(values) {
+            match run(&values) {
                 Ok(()) => 0,
                 Err(Failure { code, message }) => {
                     if !message.is_empty() {

@@ -30,12 +30,8 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let (old_name, old_urls) = survivor.member();
     // A member that ended before it could tell its name has none in its own data.
     let old_name = if old_name.is_empty() { NAME_DEFAULT.to_owned() } else { old_name };
-    let name = if values.is_given("name") { values.text("name").to_owned() } else { old_name };
-    let urls = if values.is_given("initial-advertise-peer-urls") {
-        values.text("initial-advertise-peer-urls").to_owned()
-    } else {
-        old_urls.join(",")
-    };
+    let name = values.given("name").map_or(old_name, str::to_owned);
+    let urls = values.given("initial-advertise-peer-urls").map_or_else(|| old_urls.join(","), str::to_owned);
     if urls.is_empty() {
         return Err(Failure::failed(
             "which member this was is not known any more: give --initial-advertise-peer-urls (and --name)",
