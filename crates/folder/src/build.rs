@@ -19,7 +19,7 @@ use quorate_store::seed::{StoreSeed, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Changes the store that the records made.
@@ -72,7 +72,7 @@ pub fn build<'a>(
 ) -> anyhow::Result<Built> {
     ensure_vacant(folders)?;
     let claimed = Claimed::take(folders)?;
-    let made = make(folders, cluster, seed);
+    let made = while_unfinished(folders, || make(folders, cluster, seed));
     if made.is_err() {
         // Nothing of it may pass for a member.
         claimed.remove();
@@ -132,7 +132,6 @@ fn make<'a>(
     seed: impl FnOnce(&mut StoreSeed) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
 ) -> anyhow::Result<Built> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
-    let unfinished = Unfinished::begin(folders)?;
     let mut seeding = StoreSeed::begin(disk.clone(), STORE, REVISION_LOG)?;
     let (checkpoint, plan) = seed(&mut seeding)?;
     seeding.finish(checkpoint)?;
@@ -168,28 +167,18 @@ fn make<'a>(
         bail!("--bump-revision is too large: the newest revision is {latest_revision}");
     }
     begin_log(folders, cluster, &checkpoint, conf_state)?;
-    unfinished.end()?;
     Ok(Built { checkpoint, latest_revision })
 }
 
-/// Says in the folder that it is not whole, durably, until the end: whoever makes it may be killed at any moment, and a store
-/// without a log would pass for a new member's.
-struct Unfinished {
-    path: PathBuf,
-    folder: File,
-}
-
-impl Unfinished {
-    fn begin(folders: &Folders) -> anyhow::Result<Self> {
-        let path = folders.unfinished();
-        let folder = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { path, folder })
-    }
-
-    fn end(self) -> anyhow::Result<()> {
-        let removed = fs::remove_file(&self.path).and_then(|()| self.folder.sync_all());
-        removed.with_context(|| format!("cannot remove {}", self.path.display()))
-    }
+/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any moment,
+/// and a store without a log would pass for a new member's.
+fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let path = folders.unfinished();
+    let folder = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
+    let made = work()?;
+    let removed = fs::remove_file(&path).and_then(|()| folder.sync_all());
+    removed.with_context(|| format!("cannot remove {}", path.display()))?;
+    Ok(made)
 }
 
 /// Entries that are applied on top.
@@ -234,6 +223,7 @@ mod tests {
     use super::*;
     use quorate_proto::mvccpb::KeyValue;
     use quorate_store::revision::Revision;
+    use std::path::PathBuf;
 
     fn scene(name: &str) -> (PathBuf, NewCluster) {
         let folder = std::env::temp_dir().join(format!("quorate-build-{name}-{}", std::process::id()));

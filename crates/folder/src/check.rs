@@ -73,27 +73,19 @@ fn advice(members: usize, is_store: bool) -> &'static str {
 }
 
 fn finding(error: &DiskError, advice: &str) -> Finding {
-    let advice = advice.to_owned();
     match error {
-        DiskError::Io { path, source } => Finding {
-            file: path.clone(),
-            offset: None,
-            what: source.to_string(),
-            advice: "see whether the disk or its permissions are at fault, then check again".to_owned(),
-        },
-        DiskError::Corrupt { path, offset, what } => {
-            Finding { file: path.clone(), offset: Some(*offset), what: what.clone(), advice }
+        DiskError::Io { path, source } => {
+            of_file(path, &source.to_string(), "see whether the disk or its permissions are at fault, then check again")
         }
-        DiskError::Version { path, found, supported } => Finding {
-            file: path.clone(),
-            offset: None,
-            what: format!("format version {found}, expected {supported}"),
-            advice: "use the release that wrote it".to_owned(),
-        },
+        DiskError::Corrupt { path, offset, what } => Finding { offset: Some(*offset), ..of_file(path, what, advice) },
+        DiskError::Version { path, found, supported } => {
+            of_file(path, &format!("format version {found}, expected {supported}"), "use the release that wrote it")
+        }
     }
 }
 
-fn missing(file: &str, what: &str, advice: &str) -> Finding {
+/// A finding that concerns a whole file.
+fn of_file(file: &str, what: &str, advice: &str) -> Finding {
     Finding { file: file.to_owned(), offset: None, what: what.to_owned(), advice: advice.to_owned() }
 }
 
@@ -113,7 +105,7 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
     let mut report = Report { compact_revision: -1, ..Report::default() };
     if folders.unfinished().exists() {
         let what = "a restore, an import or a recovery into this folder was interrupted";
-        report.findings.push(missing(
+        report.findings.push(of_file(
             "unfinished",
             what,
             "remove the folder, and that of --wal-dir if there is one, and begin that anew",
@@ -135,7 +127,7 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
         report.findings.extend(store.redundant.iter().map(|error| finding(error, AGAIN)));
         report.findings.extend(store.errors.iter().map(|error| finding(error, advice(members, true))));
     } else {
-        report.findings.push(missing(STORE, "there is no store (member/store/CURRENT)", RESTORE));
+        report.findings.push(of_file(STORE, "there is no store (member/store/CURRENT)", RESTORE));
     }
     let (wal_root, wal_name) = folders.wal_parts();
     let wal_disk = ReadingDisk::new(wal_root);
@@ -148,7 +140,7 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
             let gap = (applied.0 > 0).then(|| recovered.check_whole(&wal_name, applied, received_index).err()).flatten();
             report.findings.extend(gap.map(|error| finding(&error, advice(members, false))));
         }
-        Ok(None) => report.findings.push(missing(
+        Ok(None) => report.findings.push(of_file(
             &folders.wal_folder().display().to_string(),
             "there is no log",
             "name its folder if it lies elsewhere (--wal-dir); if it is lost, remove this member from its cluster and add it \

@@ -83,7 +83,7 @@ fn ensure_store(folders: &Folders) -> anyhow::Result<()> {
 pub fn survey(folders: &Folders) -> anyhow::Result<Survivor> {
     ensure_store(folders)?;
     ensure_unused(&folders.member())?;
-    let source = match open_store(folders).and_then(|store| read_all(&store).map(|()| store)) {
+    let source = match open_store(folders).and_then(|store| each_record(&store, &mut |_| Ok(())).map(|()| store)) {
         Err(error) if is_corrupt(&error) => {
             let disk = Arc::new(ReadingDisk::new(folders.member()));
             let salvage = Salvage::open(disk, STORE).with_context(|| format!("in {}", folders.data.display()))?;
@@ -128,9 +128,11 @@ fn is_corrupt(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(DiskError::Corrupt { .. }))
 }
 
-fn read_all(store: &Store) -> anyhow::Result<()> {
+fn each_record(store: &Store, take: &mut dyn FnMut(Record) -> Result<(), DiskError>) -> anyhow::Result<()> {
     let mut records = store.moment().records()?;
-    while records.next()?.is_some() {}
+    while let Some(record) = records.next()? {
+        take(record)?;
+    }
     Ok(())
 }
 
@@ -196,15 +198,9 @@ impl Source {
             Ok(())
         };
         match self {
-            Self::Damaged(salvage) => salvage.each(&mut take)?,
-            Self::Whole(store) => {
-                let mut records = store.moment().records()?;
-                while let Some(record) = records.next()? {
-                    take(record)?;
-                }
-            }
+            Self::Damaged(salvage) => Ok(salvage.each(&mut take)?),
+            Self::Whole(store) => each_record(store, &mut take),
         }
-        Ok(())
     }
 }
 
