@@ -283,16 +283,10 @@ fn hides_records(data: &[u8]) -> bool {
 
 /// Whether a part of the record that lies in one sector is all zeros: it was never written.
 fn is_torn(data: &[u8], start: u64) -> bool {
-    let mut at = 0;
-    while at < data.len() {
-        let to_boundary = SECTOR_BYTES - (start + at as u64) % SECTOR_BYTES;
-        let end = data.len().min(at + to_boundary as usize);
-        if data[at..end].iter().all(|&byte| byte == 0) {
-            return true;
-        }
-        at = end;
-    }
-    false
+    let to_boundary = SECTOR_BYTES - start % SECTOR_BYTES;
+    let (first, rest) = data.split_at(data.len().min(to_boundary as usize));
+    let mut parts = std::iter::once(first).chain(rest.chunks(SECTOR_BYTES as usize));
+    parts.any(|part| !part.is_empty() && part.iter().all(|&byte| byte == 0))
 }
 
 /// What an entry asks for, as a batch of ours; on behalf of whom it was asked.

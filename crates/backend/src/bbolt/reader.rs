@@ -152,14 +152,8 @@ impl Reader {
     }
 
     fn fill(&self, id: u64, target: &mut [u8], skipped: u64) -> Result<(), FileError> {
-        let mut done = 0;
-        while done < target.len() {
-            match self.file.read_at(&mut target[done..], id * self.page_bytes + skipped + done as u64)? {
-                0 => return corrupt(id, "the end of the file"),
-                count => done += count,
-            }
-        }
-        Ok(())
+        let count = self.file.read_at(target, id * self.page_bytes + skipped)?;
+        if count < target.len() { corrupt(id, "the end of the file") } else { Ok(()) }
     }
 
     /// The buckets, in the order of their names.
