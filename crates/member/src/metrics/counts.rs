@@ -1,23 +1,23 @@
 //! Metrics that have one name and no label: each is defined here, once, with its name and help on the page.
 
-use super::exposition::{Exposition, Kind};
+use super::exposition::Exposition;
 use super::{Counter, Gauge, Histogram};
 
 impl Counter {
     fn show(&self, name: &str, help: &str, out: &mut Exposition) {
-        out.single(Kind::Counter, name, help, self.get());
+        out.counter(name, help).show(self.get());
     }
 }
 
 impl Gauge {
     fn show(&self, name: &str, help: &str, out: &mut Exposition) {
-        out.single(Kind::Gauge, name, help, self.get());
+        out.gauge(name, help).show(self.get());
     }
 }
 
 impl Histogram {
     fn show(&self, name: &str, help: &str, out: &mut Exposition) {
-        out.histogram(name, help, [(String::new(), self)]);
+        out.histogram(name, help).show(self);
     }
 }
 

@@ -3,13 +3,6 @@
 use crate::metrics::Histogram;
 use std::fmt::{Display, Write};
 
-/// Kinds of metrics.
-#[derive(Clone, Copy, Debug)]
-pub enum Kind {
-    Counter,
-    Gauge,
-}
-
 /// Metrics written as text; sorted by name when finished.
 #[derive(Default)]
 pub struct Exposition {
@@ -17,60 +10,19 @@ pub struct Exposition {
 }
 
 impl Exposition {
-    fn family(&mut self, name: &str, help: &str, kind: &str) -> &mut String {
-        self.families.push((name.to_owned(), format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")));
-        &mut self.families.last_mut().expect("pushed above").1
+    /// A number that only grows.
+    pub fn counter<'a, V: Value>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a, V> {
+        Family { page: self, name, help, kind: "counter", write: write_number }
     }
 
-    /// A metric without labels.
-    pub fn single(&mut self, kind: Kind, name: &str, help: &str, value: impl Value) {
-        self.labelled(kind, name, help, [(String::new(), value)]);
+    /// A number that grows and shrinks.
+    pub fn gauge<'a, V: Value>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a, V> {
+        Family { page: self, name, help, kind: "gauge", write: write_number }
     }
 
-    /// A metric with one line per set of labels (`name="value",...`, sorted by name; see [`label`]); left out when
-    /// there are none.
-    pub fn labelled<V: Value>(
-        &mut self,
-        kind: Kind,
-        name: &str,
-        help: &str,
-        lines: impl IntoIterator<Item = (String, V)>,
-    ) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-        };
-        let mut lines = lines.into_iter().peekable();
-        if lines.peek().is_none() {
-            return;
-        }
-        let text = self.family(name, help, kind);
-        for (labels, value) in lines {
-            let braces = if labels.is_empty() { ("", "") } else { ("{", "}") };
-            let value = go_number(value.value());
-            writeln!(text, "{name}{}{labels}{} {value}", braces.0, braces.1).expect("writing to a string can't fail");
-        }
-    }
-
-    /// A histogram, with one part per set of labels; left out when there are none.
-    pub fn histogram<'a>(&mut self, name: &str, help: &str, parts: impl IntoIterator<Item = (String, &'a Histogram)>) {
-        let mut parts = parts.into_iter().peekable();
-        if parts.peek().is_none() {
-            return;
-        }
-        let text = self.family(name, help, "histogram");
-        for (labels, histogram) in parts {
-            let (buckets, count, sum) = histogram.read();
-            let before = if labels.is_empty() { String::new() } else { format!("{labels},") };
-            let braced = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
-            for (bound, below) in buckets {
-                writeln!(text, "{name}_bucket{{{before}le=\"{}\"}} {}", go_number(bound), go_number(below as f64))
-                    .expect("a string");
-            }
-            writeln!(text, "{name}_bucket{{{before}le=\"+Inf\"}} {}", go_number(count as f64)).expect("a string");
-            let (sum, count) = (go_number(sum), go_number(count as f64));
-            writeln!(text, "{name}_sum{braced} {sum}\n{name}_count{braced} {count}").expect("a string");
-        }
+    /// Values counted by buckets.
+    pub fn histogram<'a, 'h>(&'a mut self, name: &'a str, help: &'a str) -> Family<'a, &'h Histogram> {
+        Family { page: self, name, help, kind: "histogram", write: write_histogram }
     }
 
     /// The page.
@@ -78,6 +30,51 @@ impl Exposition {
         self.families.sort();
         self.families.into_iter().map(|(_, text)| text).collect()
     }
+}
+
+/// A metric with its name and help, before it has values.
+#[must_use = "a metric without values is not on the page"]
+pub struct Family<'a, V> {
+    page: &'a mut Exposition,
+    name: &'a str,
+    help: &'a str,
+    kind: &'static str,
+    /// Writes the lines of one value, given the name and the labels.
+    write: fn(&mut String, &str, &str, V),
+}
+
+impl<V> Family<'_, V> {
+    /// A metric without labels.
+    pub fn show(self, value: V) {
+        self.show_each([(String::new(), value)]);
+    }
+
+    /// A metric with one value per set of labels (`name="value",...`, sorted by name; see [`label`]); left out when
+    /// there are none.
+    pub fn show_each(self, values: impl IntoIterator<Item = (String, V)>) {
+        let Self { page, name, help, kind, write } = self;
+        let mut lines = String::new();
+        values.into_iter().for_each(|(labels, value)| write(&mut lines, name, &labels, value));
+        if !lines.is_empty() {
+            page.families.push((name.to_owned(), format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{lines}")));
+        }
+    }
+}
+
+fn write_number(text: &mut String, name: &str, labels: &str, value: impl Value) {
+    let (open, close) = if labels.is_empty() { ("", "") } else { ("{", "}") };
+    writeln!(text, "{name}{open}{labels}{close} {}", go_number(value.value())).expect("writing to a string can't fail");
+}
+
+fn write_histogram(text: &mut String, name: &str, labels: &str, histogram: &Histogram) {
+    let (buckets, count, sum) = histogram.read();
+    let (bucket, comma) = (format!("{name}_bucket"), if labels.is_empty() { "" } else { "," });
+    let bounded = buckets.into_iter().map(|(bound, below)| (go_number(bound), below));
+    for (bound, below) in bounded.chain([("+Inf".to_owned(), count)]) {
+        write_number(text, &bucket, &format!("{labels}{comma}le=\"{bound}\""), below);
+    }
+    write_number(text, &format!("{name}_sum"), labels, sum);
+    write_number(text, &format!("{name}_count"), labels, count);
 }
 
 /// What a metric may be. Prometheus' numbers are floating.
@@ -150,23 +147,18 @@ mod tests {
     #[test]
     fn a_family_without_lines_is_left_out() {
         let mut exposition = Exposition::default();
-        exposition.labelled(Kind::Gauge, "a", "Nothing.", Vec::<(String, u64)>::new());
+        exposition.gauge("a", "Nothing.").show_each(Vec::<(String, u64)>::new());
         assert_eq!(exposition.finish(), "");
     }
 
     #[test]
     fn the_page_is_sorted_and_complete() {
         let mut exposition = Exposition::default();
-        exposition.single(Kind::Gauge, "b_size", "A size.", 7u64);
-        exposition.labelled(
-            Kind::Counter,
-            "a_total",
-            "Some.",
-            [(label("who", "x\"\\\n"), 1u64), (label("who", "y"), 2u64)],
-        );
+        exposition.gauge("b_size", "A size.").show(7u64);
+        exposition.counter("a_total", "Some.").show_each([(label("who", "x\"\\\n"), 1u64), (label("who", "y"), 2u64)]);
         let histogram = Histogram::exponential(0.5, 2.0, 2);
         histogram.observe(0.75);
-        exposition.histogram("c_seconds", "Times.", [(label("ok", true), &histogram)]);
+        exposition.histogram("c_seconds", "Times.").show_each([(label("ok", true), &histogram)]);
         assert_eq!(
             exposition.finish(),
             "# HELP a_total Some.\n# TYPE a_total counter\na_total{who=\"x\\\"\\\\\\n\"} 1\na_total{who=\"y\"} 2\n\

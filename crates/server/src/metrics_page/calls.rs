@@ -2,7 +2,7 @@
 
 use crate::api::ClientSurface;
 use quorate_member::metrics::StreamFailure;
-use quorate_member::metrics::exposition::{Exposition, Kind, label};
+use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::grpc::status::Code;
 use quorate_net::method::Method;
 
@@ -19,43 +19,32 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
             .filter(|&&method| is_shown(method))
             .map(|&method| (method_labels(method), metrics.method(method)))
     };
-    out.labelled(
-        Kind::Counter,
-        "grpc_server_started_total",
-        "Total number of RPCs started on the server.",
-        all().map(|(labels, counters)| (labels, counters.started.get())),
-    );
-    out.labelled(
-        Kind::Counter,
-        "grpc_server_msg_received_total",
-        "Total number of RPC stream messages received on the server.",
-        all().map(|(labels, counters)| (labels, counters.messages_received.get())),
-    );
-    out.labelled(
-        Kind::Counter,
-        "grpc_server_msg_sent_total",
-        "Total number of gRPC stream messages sent by the server.",
-        all().map(|(labels, counters)| (labels, counters.messages_sent.get())),
-    );
+    out.counter("grpc_server_started_total", "Total number of RPCs started on the server.")
+        .show_each(all().map(|(labels, counters)| (labels, counters.started.get())));
+    out.counter("grpc_server_msg_received_total", "Total number of RPC stream messages received on the server.")
+        .show_each(all().map(|(labels, counters)| (labels, counters.messages_received.get())));
+    out.counter("grpc_server_msg_sent_total", "Total number of gRPC stream messages sent by the server.")
+        .show_each(all().map(|(labels, counters)| (labels, counters.messages_sent.get())));
     let handled = all().flat_map(|(labels, counters)| {
         Code::ALL.into_iter().map(move |code| {
             (format!("{},{labels}", label("grpc_code", code.name())), counters.handled[code as usize].get())
         })
     });
-    out.labelled(
-        Kind::Counter,
+    out.counter(
         "grpc_server_handled_total",
         "Total number of RPCs completed on the server, regardless of success or failure.",
-        handled.collect::<Vec<_>>(),
-    );
+    )
+    .show_each(handled);
     out.histogram(
         "grpc_server_handling_seconds",
         "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.",
-        all().filter_map(|(labels, counters)| Some((labels, counters.handling_seconds.as_ref()?))),
-    );
+    )
+    .show_each(all().filter_map(|(labels, counters)| Some((labels, counters.handling_seconds.as_ref()?))));
     out.histogram(
         "etcd_server_range_duration_seconds",
         "Latency distribution in seconds of ranges, from the request to its answer or its first piece.",
+    )
+    .show_each(
         [
             (label("success", false), &metrics.range_times.failed_seconds),
             (label("success", true), &metrics.range_times.succeeded_seconds),
@@ -63,24 +52,13 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
         .into_iter()
         .filter(|(_, histogram)| histogram.count() > 0),
     );
-    out.single(
-        Kind::Gauge,
-        "etcd_debugging_auth_revision",
-        "The current revision of auth store.",
-        surface.backend.reader().auth_revision(),
-    );
+    out.gauge("etcd_debugging_auth_revision", "The current revision of auth store.")
+        .show(surface.backend.reader().auth_revision());
     let checks = metrics.health_checks.lock().clone();
     let labels = |kind: &str, name: &str| [label("name", name), label("type", kind)].join(",");
-    out.labelled(
-        Kind::Gauge,
-        "etcd_server_healthcheck",
-        "The result of each kind of healthcheck.",
-        checks.iter().map(|((kind, name), result)| (labels(kind, name), u64::from(result.healthy))),
-    );
-    out.labelled(
-        Kind::Counter,
-        "etcd_server_healthchecks_total",
-        "The total number of each kind of healthcheck.",
+    out.gauge("etcd_server_healthcheck", "The result of each kind of healthcheck.")
+        .show_each(checks.iter().map(|((kind, name), result)| (labels(kind, name), u64::from(result.healthy))));
+    out.counter("etcd_server_healthchecks_total", "The total number of each kind of healthcheck.").show_each(
         checks.iter().flat_map(|((kind, name), result)| {
             let labels = |status: &str| [label("name", name), label("status", status), label("type", kind)].join(",");
             [(labels("error"), result.failures), (labels("success"), result.successes)]
@@ -125,49 +103,36 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
         let labels = |success: bool| [label("success", success), label("type", name)].join(",");
         [(labels(false), failed), (labels(true), succeeded)]
     });
-    out.histogram(
-        "etcd_server_request_duration_seconds",
-        "Response latency distribution in seconds for each type.",
-        parts.filter(|(_, histogram)| histogram.count() > 0),
-    );
+    out.histogram("etcd_server_request_duration_seconds", "Response latency distribution in seconds for each type.")
+        .show_each(parts.filter(|(_, histogram)| histogram.count() > 0));
     let calls = metrics.client_versions.all().into_iter().flat_map(|(version, [unary, stream])| {
         let labels = |kind: &str| [label("client_api_version", &version), label("type", kind)].join(",");
         [(labels("stream"), stream), (labels("unary"), unary)]
     });
-    out.labelled(
-        Kind::Counter,
-        "etcd_server_client_requests_total",
-        "The total number of client requests per client version.",
-        calls.filter(|(_, count)| *count > 0).collect::<Vec<_>>(),
-    );
+    out.counter("etcd_server_client_requests_total", "The total number of client requests per client version.")
+        .show_each(calls.filter(|(_, count)| *count > 0));
     let unread = |method: Method| {
         let counters = metrics.method(method);
         let handled: u64 = counters.handled.iter().map(|counter| counter.get()).sum();
         counters.started.get().saturating_sub(handled)
     };
-    out.single(
-        Kind::Gauge,
+    out.gauge(
         "etcd_mvcc_db_open_read_transactions",
         "The number of currently open read transactions. Here: ranges that are being answered.",
-        unread(Method::Range) + unread(Method::RangeStream),
-    );
+    )
+    .show(unread(Method::Range) + unread(Method::RangeStream));
     let [done, refused] = &metrics.v2_requests;
-    out.labelled(
-        Kind::Counter,
-        "quorate_v2_requests_total",
-        "Answers about keys of the v2 API, by whether they did what was asked.",
-        [(label("result", "success"), done.get()), (label("result", "failure"), refused.get())],
-    );
-    out.labelled(
-        Kind::Counter,
+    out.counter("quorate_v2_requests_total", "Answers about keys of the v2 API, by whether they did what was asked.")
+        .show_each([(label("result", "success"), done.get()), (label("result", "failure"), refused.get())]);
+    out.counter(
         "etcd_network_server_stream_failures_total",
         "The total number of stream failures from the local server.",
-        StreamFailure::ALL.into_iter().filter_map(|failure| {
-            let (kind, api) = failure.labels();
-            let count = metrics.stream_failures[failure as usize].get();
-            (count > 0).then(|| ([label("API", api), label("Type", kind)].join(","), count))
-        }),
-    );
+    )
+    .show_each(StreamFailure::ALL.into_iter().filter_map(|failure| {
+        let (kind, api) = failure.labels();
+        let count = metrics.stream_failures[failure as usize].get();
+        (count > 0).then(|| ([label("API", api), label("Type", kind)].join(","), count))
+    }));
 }
 
 /// The labels of a method in the `grpc_server_*` families.

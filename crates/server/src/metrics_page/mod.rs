@@ -12,7 +12,7 @@ pub(crate) use process::figures;
 
 use crate::api::ClientSurface;
 use quorate_member::metrics::Histogram;
-use quorate_member::metrics::exposition::{Exposition, Kind};
+use quorate_member::metrics::exposition::Exposition;
 
 /// The text of `/metrics`.
 pub(crate) fn page(surface: &ClientSurface) -> String {
@@ -33,7 +33,7 @@ pub(crate) fn page(surface: &ClientSurface) -> String {
 /// rules that name them find them.
 fn without_counterpart(out: &mut Exposition) {
     const HELP: &str = "Of no meaning here; always zero.";
-    out.single(Kind::Counter, "etcd_grpc_proxy_events_coalescing_total", HELP, 0u64);
+    out.counter("etcd_grpc_proxy_events_coalescing_total", HELP).show(0u64);
     for name in [
         "etcd_disk_defrag_inflight",
         "etcd_grpc_proxy_cache_hits_total",
@@ -41,7 +41,7 @@ fn without_counterpart(out: &mut Exposition) {
         "etcd_grpc_proxy_cache_misses_total",
         "etcd_grpc_proxy_watchers_coalescing_total",
     ] {
-        out.single(Kind::Gauge, name, HELP, 0u64);
+        out.gauge(name, HELP).show(0u64);
     }
     for (name, start, count) in [
         ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", 0.001, 14),
@@ -50,6 +50,6 @@ fn without_counterpart(out: &mut Exposition) {
         ("etcd_debugging_snap_save_marshalling_duration_seconds", 0.001, 14),
         ("etcd_snap_fsync_duration_seconds", 0.001, 14),
     ] {
-        out.histogram(name, HELP, [(String::new(), &Histogram::exponential(start, 2.0, count))]);
+        out.histogram(name, HELP).show(&Histogram::exponential(start, 2.0, count));
     }
 }

@@ -1,7 +1,7 @@
 //! Traffic with the other members.
 
 use crate::api::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, Kind, label};
+use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_member::metrics::{Counter, PeerCounters, Transfers};
 use std::sync::Arc;
 
@@ -11,63 +11,31 @@ pub(super) fn network(out: &mut Exposition, surface: &ClientSurface) {
     let peers: Vec<_> =
         metrics.peers.lock().iter().map(|(&id, counters)| (format!("{id:x}"), counters.clone())).collect();
     let pair = |id: &str| [label("Local", format!("{own_id:x}")), label("Remote", id)].join(",");
-    out.labelled(
-        Kind::Gauge,
-        "etcd_network_active_peers",
-        "The current number of active peer connections.",
-        peers.iter().map(|(id, counters)| (pair(id), counters.active.get())),
-    );
+    out.gauge("etcd_network_active_peers", "The current number of active peer connections.")
+        .show_each(peers.iter().map(|(id, counters)| (pair(id), counters.active.get())));
     let members = surface.backend.reader().members();
-    out.labelled(
-        Kind::Gauge,
-        "etcd_network_known_peers",
-        "The current number of known peers.",
-        members.iter().map(|member| (pair(&format!("{:x}", member.id)), 1u64)),
-    );
-    out.labelled(
-        Kind::Counter,
-        "etcd_network_disconnected_peers_total",
-        "The total number of disconnected peers.",
-        peers.iter().map(|(id, counters)| (pair(id), counters.disconnections.get())),
-    );
-    for (name, help, direction, value) in [
-        (
-            "etcd_network_peer_sent_bytes_total",
-            "The total number of bytes sent to peers.",
-            "To",
-            (|peer| &peer.sent_bytes) as fn(&PeerCounters) -> &Counter,
-        ),
-        ("etcd_network_peer_received_bytes_total", "The total number of bytes received from peers.", "From", |peer| {
-            &peer.received_bytes
-        }),
-        ("etcd_network_peer_sent_failures_total", "The total number of send failures from peers.", "To", |peer| {
-            &peer.sent_failures
-        }),
-        (
-            "etcd_network_peer_received_failures_total",
-            "The total number of receive failures from peers.",
-            "From",
-            |peer| &peer.received_failures,
-        ),
-    ] {
-        out.labelled(
-            Kind::Counter,
-            name,
-            help,
-            peers.iter().map(|(id, counters)| (label(direction, id), value(counters).get())),
-        );
-    }
-    out.histogram(
-        "etcd_network_peer_round_trip_time_seconds",
-        "Round-Trip-Time histogram between peers.",
-        peers.iter().map(|(id, counters)| (label("To", id), &counters.round_trip_seconds)),
-    );
-    out.labelled(
-        Kind::Gauge,
+    out.gauge("etcd_network_known_peers", "The current number of known peers.")
+        .show_each(members.iter().map(|member| (pair(&format!("{:x}", member.id)), 1u64)));
+    out.counter("etcd_network_disconnected_peers_total", "The total number of disconnected peers.")
+        .show_each(peers.iter().map(|(id, counters)| (pair(id), counters.disconnections.get())));
+    let counts = |direction: &'static str, counter: fn(&PeerCounters) -> &Counter| {
+        peers.iter().map(move |(id, counters)| (label(direction, id), counter(counters).get()))
+    };
+    out.counter("etcd_network_peer_sent_bytes_total", "The total number of bytes sent to peers.")
+        .show_each(counts("To", |peer| &peer.sent_bytes));
+    out.counter("etcd_network_peer_received_bytes_total", "The total number of bytes received from peers.")
+        .show_each(counts("From", |peer| &peer.received_bytes));
+    out.counter("etcd_network_peer_sent_failures_total", "The total number of send failures from peers.")
+        .show_each(counts("To", |peer| &peer.sent_failures));
+    out.counter("etcd_network_peer_received_failures_total", "The total number of receive failures from peers.")
+        .show_each(counts("From", |peer| &peer.received_failures));
+    out.histogram("etcd_network_peer_round_trip_time_seconds", "Round-Trip-Time histogram between peers.")
+        .show_each(peers.iter().map(|(id, counters)| (label("To", id), &counters.round_trip_seconds)));
+    out.gauge(
         "quorate_network_peer_clock_ahead_seconds",
         "How far a peer's clock is ahead of this member's; below zero: behind.",
-        peers.iter().map(|(id, peer)| (label("To", id), peer.clock_ahead_microseconds.get() as f64 / 1e6)),
-    );
+    )
+    .show_each(peers.iter().map(|(id, peer)| (label("To", id), peer.clock_ahead_microseconds.get() as f64 / 1e6)));
     snapshots(out, &peers, "send", "To", "sends", |peer| &peer.snapshots_sent);
     snapshots(out, &peers, "receive", "From", "receives", |peer| &peer.snapshots_received);
 }
@@ -87,29 +55,13 @@ fn snapshots(
         .map(|(id, counters)| (label(direction, id), transfers(counters)))
         .filter(|(_, it)| it.successes.get() + it.failures.get() > 0 || it.inflight.get() > 0)
         .collect();
-    let lines =
-        |value: fn(&Transfers) -> u64| known.iter().map(|(labels, it)| (labels.clone(), value(it))).collect::<Vec<_>>();
-    out.labelled(
-        Kind::Counter,
-        &name("success"),
-        &format!("Total number of successful snapshot {noun}"),
-        lines(|it| it.successes.get()),
-    );
-    out.labelled(
-        Kind::Counter,
-        &name("failures"),
-        &format!("Total number of snapshot {verb} failures"),
-        lines(|it| it.failures.get()),
-    );
-    out.labelled(
-        Kind::Gauge,
-        &name("inflights_total"),
-        &format!("Total number of inflight snapshot {noun}"),
-        lines(|it| u64::try_from(it.inflight.get()).unwrap_or(0)),
-    );
-    out.histogram(
-        &name("total_duration_seconds"),
-        &format!("Total latency distributions of v3 snapshot {noun}"),
-        known.iter().map(|(labels, it)| (labels.clone(), &it.seconds)),
-    );
+    let lines = |value: fn(&Transfers) -> u64| known.iter().map(move |(labels, it)| (labels.clone(), value(it)));
+    out.counter(&name("success"), &format!("Total number of successful snapshot {noun}"))
+        .show_each(lines(|it| it.successes.get()));
+    out.counter(&name("failures"), &format!("Total number of snapshot {verb} failures"))
+        .show_each(lines(|it| it.failures.get()));
+    out.gauge(&name("inflights_total"), &format!("Total number of inflight snapshot {noun}"))
+        .show_each(lines(|it| u64::try_from(it.inflight.get()).unwrap_or(0)));
+    out.histogram(&name("total_duration_seconds"), &format!("Total latency distributions of v3 snapshot {noun}"))
+        .show_each(known.iter().map(|(labels, it)| (labels.clone(), &it.seconds)));
 }

@@ -1,7 +1,7 @@
 //! What consensus says of itself, and what this member is.
 
 use crate::api::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, Kind, label};
+use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::version;
 use quorate_net::version::major_minor;
 use quorate_store::operation_counts::OperationCounts;
@@ -11,92 +11,49 @@ pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {
     let status = surface.backend.status();
     let metrics = &surface.metrics;
     let own_id = surface.backend.identity().member_id;
-    let flag = |condition: bool| u64::from(condition);
-    for (name, help, value) in [
-        (
-            "etcd_server_has_leader",
-            "Whether or not a leader exists. 1 is existence, 0 is not.",
-            flag(status.leader != 0),
-        ),
-        (
-            "etcd_server_is_leader",
-            "Whether or not this member is a leader. 1 if is, 0 otherwise.",
-            flag(status.leader == own_id),
-        ),
-        (
-            "etcd_server_is_learner",
-            "Whether or not this member is a learner. 1 if is, 0 otherwise.",
-            flag(status.is_learner),
-        ),
-        (
-            "etcd_server_proposals_committed_total",
-            "The total number of consensus proposals committed.",
-            surface.backend.commit_index(),
-        ),
-        ("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.", applied_index),
-        ("quorate_raft_term", "The current term.", status.term),
-        ("quorate_raft_last_index", "The last index in the log.", status.last_index),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
-    out.single(
-        Kind::Gauge,
-        "etcd_server_proposals_pending",
-        "The current number of pending proposals to commit.",
-        surface.backend.proposals_pending(),
-    );
-    out.single(
-        Kind::Counter,
-        "etcd_server_leader_changes_seen_total",
-        "The number of leader changes seen.",
-        status.leader_changes,
-    );
-    out.labelled(
-        Kind::Counter,
+    out.gauge("etcd_server_has_leader", "Whether or not a leader exists. 1 is existence, 0 is not.")
+        .show(u64::from(status.leader != 0));
+    out.gauge("etcd_server_is_leader", "Whether or not this member is a leader. 1 if is, 0 otherwise.")
+        .show(u64::from(status.leader == own_id));
+    out.gauge("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.")
+        .show(u64::from(status.is_learner));
+    out.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed.")
+        .show(surface.backend.commit_index());
+    out.gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.")
+        .show(applied_index);
+    out.gauge("quorate_raft_term", "The current term.").show(status.term);
+    out.gauge("quorate_raft_last_index", "The last index in the log.").show(status.last_index);
+    out.gauge("etcd_server_proposals_pending", "The current number of pending proposals to commit.")
+        .show(surface.backend.proposals_pending());
+    out.counter("etcd_server_leader_changes_seen_total", "The number of leader changes seen.")
+        .show(status.leader_changes);
+    out.counter(
         "etcd_server_learner_promote_failures",
         "The total number of failed learner promotions (likely learner not ready). Here: of those asked of this member.",
-        metrics.refused_promotions.occurring().map(|(reason, count)| (label("Reason", reason), count)),
-    );
+    )
+    .show_each(metrics.refused_promotions.occurring().map(|(reason, count)| (label("Reason", reason), count)));
     apply(out, surface, applied_index);
-    out.labelled(
-        Kind::Gauge,
-        "etcd_server_id",
-        "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.",
-        [(label("server_id", format!("{own_id:x}")), 1u64)],
-    );
-    out.labelled(
-        Kind::Gauge,
-        "etcd_server_version",
-        "Which version is running. 1 for 'server_version' label with current version.",
-        [(label("server_version", version::reported()), 1u64)],
-    );
-    out.labelled(
-        Kind::Gauge,
-        "etcd_server_go_version",
-        "Which Go version server is running with. This server is not a Go program.",
-        [(label("server_go_version", "none"), 1u64)],
-    );
-    out.labelled(
-        Kind::Gauge,
-        "etcd_server_feature_enabled",
-        "Whether or not a feature is enabled. 1 is enabled, 0 is not.",
+    out.gauge("etcd_server_id", "Server or member ID in hexadecimal format. 1 for 'server_id' label with current ID.")
+        .show_each([(label("server_id", format!("{own_id:x}")), 1u64)]);
+    out.gauge("etcd_server_version", "Which version is running. 1 for 'server_version' label with current version.")
+        .show_each([(label("server_version", version::reported()), 1u64)]);
+    out.gauge("etcd_server_go_version", "Which Go version server is running with. This server is not a Go program.")
+        .show_each([(label("server_go_version", "none"), 1u64)]);
+    out.gauge("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not.").show_each(
         metrics.features.all().map(|(gate, enabled)| {
             ([label("name", gate.name), label("stage", gate.stage.name())].join(","), u64::from(enabled))
         }),
     );
-    out.labelled(
-        Kind::Gauge,
-        "quorate_build_info",
-        "Which version of Quorate is running.",
-        [(label("version", version::QUORATE), 1u64)],
-    );
+    out.gauge("quorate_build_info", "Which version of Quorate is running.")
+        .show_each([(label("version", version::QUORATE), 1u64)]);
     let cluster_version = surface.backend.reader().cluster_version();
     if !cluster_version.is_empty() {
         let seen = metrics.cluster_versions.see(&major_minor(&cluster_version));
-        out.labelled(
-            Kind::Gauge,
+        out.gauge(
             "etcd_cluster_version",
             "Which version is running. 1 for 'cluster_version' label with current cluster version",
+        )
+        .show_each(
             seen.iter().map(|(version, is_current)| (label("cluster_version", version), u64::from(*is_current))),
         );
     }
@@ -113,12 +70,11 @@ fn apply(out: &mut Exposition, surface: &ClientSurface, applied_index: u64) {
     out.histogram(
         "etcd_server_apply_duration_seconds",
         "The latency distributions of v2 apply called by backend. Here: each command's share of its entry's time.",
-        parts.filter(|(_, histogram)| histogram.count() > 0),
-    );
-    out.single(
-        Kind::Gauge,
+    )
+    .show_each(parts.filter(|(_, histogram)| histogram.count() > 0));
+    out.gauge(
         "quorate_apply_lag_entries",
         "Committed entries that this member has not applied yet; what grows here is what callers wait for.",
-        surface.backend.commit_index().saturating_sub(applied_index),
-    );
+    )
+    .show(surface.backend.commit_index().saturating_sub(applied_index));
 }

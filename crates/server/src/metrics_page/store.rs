@@ -2,7 +2,7 @@
 
 use crate::api::ClientSurface;
 use crate::api::maintenance::shown_size;
-use quorate_member::metrics::exposition::{Exposition, Kind, label};
+use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_proto::etcdserverpb::AlarmType;
 use std::time::Instant;
 
@@ -10,104 +10,71 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     let stats = surface.backend.reader().stats();
     let hub = surface.backend.reader().watch_hub();
     let v2 = surface.backend.reader().v2_stats();
-    out.single(
-        Kind::Gauge,
-        "etcd_server_quota_backend_bytes",
-        "Current backend storage quota size in bytes.",
-        surface.backend.limits().quota.shown(),
-    );
-    for (name, help, value) in [
-        ("etcd_mvcc_put_total", "Total number of puts seen by this member.", stats.puts),
-        ("etcd_mvcc_delete_total", "Total number of deletes seen by this member.", stats.deletes),
-        ("etcd_mvcc_txn_total", "Total number of txns seen by this member.", stats.txns),
-        ("etcd_mvcc_range_total", "Total number of ranges seen by this member.", stats.ranges),
-        ("etcd_debugging_lease_granted_total", "The total number of granted leases.", stats.leases_granted),
-        (
-            "etcd_debugging_lease_renewed_total",
-            "The number of renewed leases seen by the leader.",
-            stats.leases_renewed,
-        ),
-        ("etcd_debugging_lease_revoked_total", "The total number of revoked leases.", stats.leases_revoked),
-        ("etcd_debugging_server_lease_expired_total", "The total number of expired leases.", stats.leases_expired),
-        ("etcd_debugging_store_expires_total", "Total number of expired keys of the v2 API.", v2.expire_count),
-        (
-            "etcd_debugging_store_watch_requests_total",
-            "Total number of incoming watch requests of the v2 API.",
-            v2.watch_requests,
-        ),
-    ] {
-        out.single(Kind::Counter, name, help, value);
-    }
+    out.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.")
+        .show(surface.backend.limits().quota.shown());
+    out.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.").show(stats.puts);
+    out.counter("etcd_mvcc_delete_total", "Total number of deletes seen by this member.").show(stats.deletes);
+    out.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.").show(stats.txns);
+    out.counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.").show(stats.ranges);
+    out.counter("etcd_debugging_lease_granted_total", "The total number of granted leases.").show(stats.leases_granted);
+    out.counter("etcd_debugging_lease_renewed_total", "The number of renewed leases seen by the leader.")
+        .show(stats.leases_renewed);
+    out.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.").show(stats.leases_revoked);
+    out.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases.")
+        .show(stats.leases_expired);
+    out.counter("etcd_debugging_store_expires_total", "Total number of expired keys of the v2 API.")
+        .show(v2.expire_count);
+    out.counter("etcd_debugging_store_watch_requests_total", "Total number of incoming watch requests of the v2 API.")
+        .show(v2.watch_requests);
     // As in etcd a series begins with what it counts first.
     let by_action = |actions: &[(&str, u64)]| -> Vec<(String, u64)> {
         let seen = actions.iter().filter(|&&(_, count)| count > 0);
         seen.map(|&(action, count)| (label("action", action), count)).collect()
     };
     let gets = v2.gets_success + v2.gets_fail;
-    out.labelled(
-        Kind::Counter,
+    out.counter(
         "etcd_debugging_store_reads_total",
         "Total number of reads of the v2 API, whether or not they found something, local to this member.",
-        by_action(&[("get", gets.saturating_sub(v2.recursive_gets)), ("getRecursive", v2.recursive_gets)]),
-    );
-    out.labelled(
-        Kind::Counter,
+    )
+    .show_each(by_action(&[("get", gets.saturating_sub(v2.recursive_gets)), ("getRecursive", v2.recursive_gets)]));
+    out.counter(
         "etcd_debugging_store_writes_total",
         "Total number of writes of the v2 API, whether or not they changed something, seen by this member.",
-        by_action(&[
-            ("compareAndDelete", v2.compare_and_delete_success + v2.compare_and_delete_fail),
-            ("compareAndSwap", v2.compare_and_swap_success + v2.compare_and_swap_fail),
-            ("create", v2.create_success + v2.create_fail),
-            ("delete", v2.delete_success + v2.delete_fail),
-            ("set", v2.sets_success + v2.sets_fail),
-            ("update", v2.update_success + v2.update_fail),
-        ]),
-    );
-    for (name, help, value) in [
-        ("etcd_debugging_mvcc_current_revision", "The current revision of store.", stats.revision),
-        (
-            "etcd_debugging_mvcc_compact_revision",
-            "The revision of the last compaction in store.",
-            stats.compact_revision,
-        ),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
-    for (name, help, value) in [
-        ("etcd_debugging_mvcc_keys_total", "Total number of keys.", stats.keys),
-        (
-            "etcd_mvcc_db_total_size_in_bytes",
-            "Total size of the underlying database physically allocated in bytes.",
-            shown_size(stats.disk_bytes),
-        ),
-        (
-            "etcd_mvcc_db_total_size_in_use_in_bytes",
-            "Total size of the underlying database logically in use in bytes.",
-            shown_size(stats.live_bytes),
-        ),
-        ("etcd_debugging_store_watchers", "Count of currently active watchers of the v2 API.", v2.watchers),
-        ("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.", hub.streams()),
-        ("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", hub.watchers()),
-        ("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.", hub.slow_watchers()),
-        (
-            "etcd_debugging_mvcc_pending_events_total",
-            "Total number of pending events to be sent.",
-            hub.pending_events(),
-        ),
-        (
-            "etcd_debugging_mvcc_total_put_size_in_bytes",
-            "The total size of put kv pairs seen by this member.",
-            stats.put_bytes,
-        ),
-        ("quorate_leases", "Leases that exist.", stats.leases),
-        (
-            "quorate_state_digest",
-            "Digest of the applied state, equal on all members at one applied index.",
-            stats.digest,
-        ),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
+    )
+    .show_each(by_action(&[
+        ("compareAndDelete", v2.compare_and_delete_success + v2.compare_and_delete_fail),
+        ("compareAndSwap", v2.compare_and_swap_success + v2.compare_and_swap_fail),
+        ("create", v2.create_success + v2.create_fail),
+        ("delete", v2.delete_success + v2.delete_fail),
+        ("set", v2.sets_success + v2.sets_fail),
+        ("update", v2.update_success + v2.update_fail),
+    ]));
+    out.gauge("etcd_debugging_mvcc_current_revision", "The current revision of store.").show(stats.revision);
+    out.gauge("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction in store.")
+        .show(stats.compact_revision);
+    out.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.").show(stats.keys);
+    out.gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Total size of the underlying database physically allocated in bytes.",
+    )
+    .show(shown_size(stats.disk_bytes));
+    out.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Total size of the underlying database logically in use in bytes.",
+    )
+    .show(shown_size(stats.live_bytes));
+    out.gauge("etcd_debugging_store_watchers", "Count of currently active watchers of the v2 API.").show(v2.watchers);
+    out.gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.").show(hub.streams());
+    out.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.").show(hub.watchers());
+    out.gauge("etcd_debugging_mvcc_slow_watcher_total", "Total number of unsynced slow watchers.")
+        .show(hub.slow_watchers());
+    out.gauge("etcd_debugging_mvcc_pending_events_total", "Total number of pending events to be sent.")
+        .show(hub.pending_events());
+    out.gauge("etcd_debugging_mvcc_total_put_size_in_bytes", "The total size of put kv pairs seen by this member.")
+        .show(stats.put_bytes);
+    out.gauge("quorate_leases", "Leases that exist.").show(stats.leases);
+    out.gauge("quorate_state_digest", "Digest of the applied state, equal on all members at one applied index.")
+        .show(stats.digest);
     let reader = surface.backend.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
@@ -115,47 +82,30 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
         let now_s = surface.backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;
         u64::try_from(now_s - mark.unix_s.max(order.unix_s)).unwrap_or(0)
     });
-    for (name, help, value) in [
-        ("quorate_backup_running", "1 while the cluster is backed up continuously.", u64::from(mark.is_some())),
-        ("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.", waiting_s),
-        (
-            "quorate_backup_problem",
-            "1 while the backup cannot be uploaded.",
-            u64::from(mark.is_some_and(|mark| !mark.problem.is_empty())),
-        ),
-        (
-            "quorate_quarantined",
-            "1 while this member serves nobody because its data is not to be trusted.",
-            u64::from(reader.is_quarantined()),
-        ),
-        (
-            "quorate_quota_warning",
-            "1 while live data is beyond 80 percent of the quota.",
-            u64::from(surface.backend.limits().quota.is_warned(stats.live_bytes)),
-        ),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
+    out.gauge("quorate_backup_running", "1 while the cluster is backed up continuously.")
+        .show(u64::from(mark.is_some()));
+    out.gauge("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.")
+        .show(waiting_s);
+    out.gauge("quorate_backup_problem", "1 while the backup cannot be uploaded.")
+        .show(u64::from(mark.is_some_and(|mark| !mark.problem.is_empty())));
+    out.gauge("quorate_quarantined", "1 while this member serves nobody because its data is not to be trusted.")
+        .show(u64::from(reader.is_quarantined()));
+    out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")
+        .show(u64::from(surface.backend.limits().quota.is_warned(stats.live_bytes)));
     let alarms = surface.backend.reader().alarms().into_iter().map(|alarm| {
         let name = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
         ([label("alarm_type", name), label("server_id", format!("{:x}", alarm.member_id))].join(","), 1u64)
     });
-    out.labelled(
-        Kind::Gauge,
+    out.gauge(
         "etcd_debugging_server_alarms",
         "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for 'alarm_type' label with type of this alarm",
-        alarms.collect::<Vec<_>>(),
-    );
-    out.single(
-        Kind::Gauge,
+    )
+    .show_each(alarms);
+    out.gauge(
         "quorate_compaction_pending",
         "1 while the space of a compaction is still being won back in the background.",
-        u64::from(reader.compacted_revision() < reader.compact_revision()),
-    );
-    out.single(
-        Kind::Counter,
-        "etcd_debugging_mvcc_db_compaction_keys_total",
-        "Total number of db keys compacted.",
-        stats.versions_compacted,
-    );
+    )
+    .show(u64::from(reader.compacted_revision() < reader.compact_revision()));
+    out.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted.")
+        .show(stats.versions_compacted);
 }

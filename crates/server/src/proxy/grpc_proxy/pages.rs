@@ -4,7 +4,7 @@ use super::{Proxy, calls};
 use crate::metrics_page::{figures, method_labels};
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
-use quorate_member::metrics::exposition::{Exposition, Kind};
+use quorate_member::metrics::exposition::Exposition;
 use quorate_member::peer::ask;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::grpc::body::ReplyBody;
@@ -116,36 +116,23 @@ async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
 
 fn own_metrics(proxy: &Proxy) -> String {
     let mut out = Exposition::default();
-    for (name, help, value) in [
-        (
-            "etcd_grpc_proxy_watchers_coalescing_total",
-            "Watchers that hear what another one hears, and need no watch of their own at the cluster.",
-            proxy.shares.coalesced(),
-        ),
-        ("etcd_grpc_proxy_cache_keys_total", "Answers to serializable ranges that are kept.", proxy.cache.len() as u64),
-        (
-            "etcd_grpc_proxy_cache_hits_total",
-            "Serializable ranges that were answered by the proxy.",
-            proxy.cache.hits.load(Relaxed),
-        ),
-        (
-            "etcd_grpc_proxy_cache_misses_total",
-            "Serializable ranges that the cluster was asked for.",
-            proxy.cache.misses.load(Relaxed),
-        ),
-    ] {
-        out.single(Kind::Gauge, name, help, value);
-    }
-    out.single(
-        Kind::Counter,
+    out.gauge(
+        "etcd_grpc_proxy_watchers_coalescing_total",
+        "Watchers that hear what another one hears, and need no watch of their own at the cluster.",
+    )
+    .show(proxy.shares.coalesced());
+    out.gauge("etcd_grpc_proxy_cache_keys_total", "Answers to serializable ranges that are kept.")
+        .show(proxy.cache.len() as u64);
+    out.gauge("etcd_grpc_proxy_cache_hits_total", "Serializable ranges that were answered by the proxy.")
+        .show(proxy.cache.hits.load(Relaxed));
+    out.gauge("etcd_grpc_proxy_cache_misses_total", "Serializable ranges that the cluster was asked for.")
+        .show(proxy.cache.misses.load(Relaxed));
+    out.counter(
         "etcd_grpc_proxy_events_coalescing_total",
         "Responses of watches that the cluster did not have to send once more.",
-        proxy.shares.events_spared.load(Relaxed),
-    );
-    out.labelled(
-        Kind::Counter,
-        "grpc_server_started_total",
-        "Total number of RPCs started on the server.",
+    )
+    .show(proxy.shares.events_spared.load(Relaxed));
+    out.counter("grpc_server_started_total", "Total number of RPCs started on the server.").show_each(
         Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls.0[method as usize].load(Relaxed))),
     );
     figures(&mut out, ClientThreads::only_this().tasks());
