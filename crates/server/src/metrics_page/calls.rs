@@ -1,8 +1,9 @@
 //! What clients' calls came to.
 
+use super::by_success;
 use crate::api::ClientSurface;
-use quorate_member::metrics::StreamFailure;
 use quorate_member::metrics::exposition::{Exposition, label};
+use quorate_member::metrics::{Metrics, StreamFailure};
 use quorate_net::grpc::status::Code;
 use quorate_net::method::Method;
 
@@ -40,18 +41,6 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
         "Histogram of response latency (seconds) of gRPC that had been application-level handled by the server.",
     )
     .show_each(all().filter_map(|(labels, counters)| Some((labels, counters.handling_seconds.as_ref()?))));
-    out.histogram(
-        "etcd_server_range_duration_seconds",
-        "Latency distribution in seconds of ranges, from the request to its answer or its first piece.",
-    )
-    .show_each(
-        [
-            (label("success", false), &metrics.range_times.failed_seconds),
-            (label("success", true), &metrics.range_times.succeeded_seconds),
-        ]
-        .into_iter()
-        .filter(|(_, histogram)| histogram.count() > 0),
-    );
     out.gauge("etcd_debugging_auth_revision", "The current revision of auth store.")
         .show(surface.backend.reader().auth_revision());
     let checks = metrics.health_checks.lock().clone();
@@ -66,6 +55,45 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
                 .filter(|(_, count)| *count > 0)
         }),
     );
+    durations(out, metrics);
+    let calls = metrics.client_versions.all().into_iter().flat_map(|(version, [unary, stream])| {
+        let labels = |kind: &str| [label("client_api_version", &version), label("type", kind)].join(",");
+        [(labels("stream"), stream), (labels("unary"), unary)]
+    });
+    out.counter("etcd_server_client_requests_total", "The total number of client requests per client version.")
+        .show_each(calls.filter(|(_, count)| *count > 0));
+    let unread = |method: Method| {
+        let counters = metrics.method(method);
+        let handled: u64 = counters.handled.iter().map(|counter| counter.get()).sum();
+        counters.started.get().saturating_sub(handled)
+    };
+    out.gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "The number of currently open read transactions. Here: ranges that are being answered.",
+    )
+    .show(unread(Method::Range) + unread(Method::RangeStream));
+    let [done, refused] = &metrics.v2_requests;
+    out.counter("quorate_v2_requests_total", "Answers about keys of the v2 API, by whether they did what was asked.")
+        .show_each([(label("result", "success"), done.get()), (label("result", "failure"), refused.get())]);
+    out.counter(
+        "etcd_network_server_stream_failures_total",
+        "The total number of stream failures from the local server.",
+    )
+    .show_each(StreamFailure::ALL.into_iter().filter_map(|failure| {
+        let (kind, api) = failure.labels();
+        let count = metrics.stream_failures[failure as usize].get();
+        (count > 0).then(|| ([label("API", api), label("Type", kind)].join(","), count))
+    }));
+}
+
+/// How long the requests took that etcd times, under its names for them.
+fn durations(out: &mut Exposition, metrics: &Metrics) {
+    let ranges = &metrics.range_times;
+    out.histogram(
+        "etcd_server_range_duration_seconds",
+        "Latency distribution in seconds of ranges, from the request to its answer or its first piece.",
+    )
+    .show_each(by_success(&ranges.failed_seconds, &ranges.succeeded_seconds, |success| label("success", success)));
     let timed = [
         (Method::Range, "Range"),
         (Method::Put, "Put"),
@@ -100,39 +128,10 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
     let reading = &metrics.reading_txn_times;
     let timed = timed.chain([("ReadonlyTxn", &reading.failed_seconds, &reading.succeeded_seconds)]);
     let parts = timed.flat_map(|(name, failed, succeeded)| {
-        let labels = |success: bool| [label("success", success), label("type", name)].join(",");
-        [(labels(false), failed), (labels(true), succeeded)]
+        by_success(failed, succeeded, move |success| [label("success", success), label("type", name)].join(","))
     });
     out.histogram("etcd_server_request_duration_seconds", "Response latency distribution in seconds for each type.")
-        .show_each(parts.filter(|(_, histogram)| histogram.count() > 0));
-    let calls = metrics.client_versions.all().into_iter().flat_map(|(version, [unary, stream])| {
-        let labels = |kind: &str| [label("client_api_version", &version), label("type", kind)].join(",");
-        [(labels("stream"), stream), (labels("unary"), unary)]
-    });
-    out.counter("etcd_server_client_requests_total", "The total number of client requests per client version.")
-        .show_each(calls.filter(|(_, count)| *count > 0));
-    let unread = |method: Method| {
-        let counters = metrics.method(method);
-        let handled: u64 = counters.handled.iter().map(|counter| counter.get()).sum();
-        counters.started.get().saturating_sub(handled)
-    };
-    out.gauge(
-        "etcd_mvcc_db_open_read_transactions",
-        "The number of currently open read transactions. Here: ranges that are being answered.",
-    )
-    .show(unread(Method::Range) + unread(Method::RangeStream));
-    let [done, refused] = &metrics.v2_requests;
-    out.counter("quorate_v2_requests_total", "Answers about keys of the v2 API, by whether they did what was asked.")
-        .show_each([(label("result", "success"), done.get()), (label("result", "failure"), refused.get())]);
-    out.counter(
-        "etcd_network_server_stream_failures_total",
-        "The total number of stream failures from the local server.",
-    )
-    .show_each(StreamFailure::ALL.into_iter().filter_map(|failure| {
-        let (kind, api) = failure.labels();
-        let count = metrics.stream_failures[failure as usize].get();
-        (count > 0).then(|| ([label("API", api), label("Type", kind)].join(","), count))
-    }));
+        .show_each(parts);
 }
 
 /// The labels of a method in the `grpc_server_*` families.

@@ -29,6 +29,15 @@ pub(crate) fn page(surface: &ClientSurface) -> String {
     out.finish()
 }
 
+/// The times of failed and of successful requests, each under its `labels`. A series appears with its first value.
+fn by_success<'a>(
+    failed: &'a Histogram,
+    succeeded: &'a Histogram,
+    labels: impl Fn(bool) -> String,
+) -> impl Iterator<Item = (String, &'a Histogram)> {
+    [(labels(false), failed), (labels(true), succeeded)].into_iter().filter(|(_, times)| times.count() > 0)
+}
+
 /// What etcd measures of machinery that does not exist here, or that never runs: shown at zero, so that dashboards and
 /// rules that name them find them.
 fn without_counterpart(out: &mut Exposition) {

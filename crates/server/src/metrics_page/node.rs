@@ -1,5 +1,6 @@
 //! What consensus says of itself, and what this member is.
 
+use super::by_success;
 use crate::api::ClientSurface;
 use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::version;
@@ -61,17 +62,16 @@ pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {
 
 fn apply(out: &mut Exposition, surface: &ClientSurface, applied_index: u64) {
     let metrics = &surface.metrics;
-    let labels =
-        |op: &str, success: bool| [label("op", op), label("success", success), label("version", "v3")].join(",");
     let parts = metrics.apply_times.iter().enumerate().flat_map(|(kind, times)| {
-        let name = OperationCounts::name(kind);
-        [(labels(name, false), &times.failed_seconds), (labels(name, true), &times.succeeded_seconds)]
+        let op = label("op", OperationCounts::name(kind));
+        let labels = move |success| [op.clone(), label("success", success), label("version", "v3")].join(",");
+        by_success(&times.failed_seconds, &times.succeeded_seconds, labels)
     });
     out.histogram(
         "etcd_server_apply_duration_seconds",
         "The latency distributions of v2 apply called by backend. Here: each command's share of its entry's time.",
     )
-    .show_each(parts.filter(|(_, histogram)| histogram.count() > 0));
+    .show_each(parts);
     out.gauge(
         "quorate_apply_lag_entries",
         "Committed entries that this member has not applied yet; what grows here is what callers wait for.",
