@@ -202,15 +202,9 @@ impl<S: Subscriber> Layer<S> for LineLayer {
 
 /// The line in the place of those that nobody read.
 fn gap(count: u64, format: LogFormat, now: SystemTime) -> String {
-    let (time, text) = (Moment::of(now).for_line(), "lines were left out, as nobody read the log");
-    match format {
-        LogFormat::Json => {
-            format!(
-                "{{\"level\":\"warn\",\"ts\":\"{time}\",\"caller\":\"logging.rs\",\"msg\":\"{text}\",\"lines\":{count}}}\n"
-            )
-        }
-        LogFormat::Console => format!("{time}\twarn\tlogging.rs\t{text}\t{{\"lines\":{count}}}\n"),
-    }
+    let message = "lines were left out, as nobody read the log".to_owned();
+    let fields = Fields { message, json: format!(",\"lines\":{count}") };
+    fields.line("warn", "logging.rs", format, &Moment::of(now).for_line())
 }
 
 fn level_name(metadata: &Metadata<'_>) -> &'static str {
@@ -230,23 +224,7 @@ fn render(event: &Event<'_>, level: &str, format: LogFormat, time: &str) -> Stri
     let caller = format!("{}:{}", file.rsplit('/').next().unwrap_or(file), metadata.line().unwrap_or(0));
     let mut fields = Fields::default();
     event.record(&mut fields);
-    let mut line = String::with_capacity(160 + fields.json.len());
-    // Writing into a String cannot fail.
-    let _ = match format {
-        LogFormat::Json => write!(
-            line,
-            "{{\"level\":\"{level}\",\"ts\":\"{time}\",\"caller\":{},\"msg\":{}{}}}",
-            json_text(&caller),
-            json_text(&fields.message),
-            fields.json
-        ),
-        LogFormat::Console if fields.json.is_empty() => write!(line, "{time}\t{level}\t{caller}\t{}", fields.message),
-        LogFormat::Console => {
-            write!(line, "{time}\t{level}\t{caller}\t{}\t{{{}}}", fields.message, &fields.json[1..])
-        }
-    };
-    line.push('\n');
-    line
+    fields.line(level, &caller, format, time)
 }
 
 /// Fields as `,"name":value` pieces, the message apart.
@@ -257,6 +235,27 @@ struct Fields {
 }
 
 impl Fields {
+    /// The whole line, with its newline.
+    fn line(&self, level: &str, caller: &str, format: LogFormat, time: &str) -> String {
+        let mut line = String::with_capacity(160 + self.json.len());
+        // Writing into a String cannot fail.
+        let _ = match format {
+            LogFormat::Json => write!(
+                line,
+                "{{\"level\":\"{level}\",\"ts\":\"{time}\",\"caller\":{},\"msg\":{}{}}}",
+                json_text(caller),
+                json_text(&self.message),
+                self.json
+            ),
+            LogFormat::Console if self.json.is_empty() => write!(line, "{time}\t{level}\t{caller}\t{}", self.message),
+            LogFormat::Console => {
+                write!(line, "{time}\t{level}\t{caller}\t{}\t{{{}}}", self.message, &self.json[1..])
+            }
+        };
+        line.push('\n');
+        line
+    }
+
     fn add(&mut self, field: &Field, value: &str) {
         let _ = write!(self.json, ",{}:{value}", json_text(field.name()));
     }
