@@ -100,6 +100,11 @@ pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Optio
     Ok(())
 }
 
+/// Starts the log as it is where no flag says otherwise: JSON on stderr.
+pub fn start_default(level: &str) -> Result<(), String> {
+    start(level, LogFormat::Json, &["default".to_owned()], None)
+}
+
 fn level_filter(level: &str) -> LevelFilter {
     match level {
         "debug" => LevelFilter::DEBUG,

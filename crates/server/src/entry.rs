@@ -1,11 +1,9 @@
 //! The server as a program: from the arguments to the exit code.
 
 use crate::boot::{self, Greeting};
-use crate::config;
-use crate::config::{ConfigError, Parsed};
+use crate::config::{self, ConfigError, Parsed};
 use crate::proxy;
-use quorate_member::logging::LogFormat;
-use quorate_member::logging::{self, FATAL};
+use quorate_member::logging::{self, FATAL, LogFormat};
 use quorate_net::version;
 use std::io::IsTerminal;
 
@@ -20,16 +18,11 @@ pub enum Called {
 
 /// Runs the server with the arguments behind its name, until it is stopped; the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
-    match arguments.first().map(String::as_str) {
-        Some("gateway") => {
-            raise_open_files();
-            return proxy::gateway(&arguments[1..]);
-        }
-        Some("grpc-proxy") => {
-            raise_open_files();
-            return proxy::grpc_proxy(&arguments[1..]);
-        }
-        _ => {}
+    if let Some((program, rest)) = arguments.split_first()
+        && let Some(run) = proxy::find(program)
+    {
+        raise_open_files();
+        return run(rest).err().unwrap_or(0);
     }
     // A variable that is no text cannot be one of ours.
     let environment: Vec<(String, String)> = std::env::vars_os()
@@ -61,12 +54,8 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
             }
             return 2;
         }
-        Err(ConfigError::Settings(message)) => {
-            // The settings of the log are unknown as well: its defaults hold.
-            let _ = logging::start("info", LogFormat::Json, &["default".to_owned()], None);
-            tracing::error!(target: FATAL, error = message.as_str(), "failed to verify flags");
-            return 1;
-        }
+        // The settings of the log are unknown as well: its defaults hold.
+        Err(ConfigError::Settings(message)) => return refuse(&message),
     };
     if called == Called::AsQuorate && config.log_is_default && std::io::stderr().is_terminal() {
         // A person looks at it: what goes well is said in a few lines of its own (`Greeting`).
@@ -76,12 +65,17 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
     let rotation = config.operability.log_rotation;
     if let Err(message) = logging::start(&config.log_level, config.log_format, &config.log_outputs, rotation) {
         // The log that was asked for cannot be had: the reason goes where it would go by default.
-        let _ = logging::start("info", LogFormat::Json, &["default".to_owned()], None);
-        tracing::error!(target: FATAL, error = message.as_str(), "failed to verify flags");
-        return 1;
+        return refuse(&message);
     }
     raise_open_files();
     boot::run(config, if called == Called::AsQuorate { Greeting::OnTerminal } else { Greeting::Silent })
+}
+
+/// Logs why the settings cannot be used, in a log with its defaults; the exit code.
+fn refuse(reason: &str) -> i32 {
+    let _ = logging::start_default("info");
+    tracing::error!(target: FATAL, error = reason, "failed to verify flags");
+    1
 }
 
 /// What may stand behind the words of `quorate server`, for a shell that completes them: words with their explanations,

@@ -6,12 +6,9 @@ mod discover;
 mod grpc_proxy;
 mod tcp;
 
-pub(crate) use grpc_proxy::grpc_proxy;
-
 use discover::discover;
 use quorate_dns::Srv;
 use quorate_member::logging;
-use quorate_member::logging::LogFormat;
 use quorate_member::shutdown::pass_over_signals;
 use quorate_text::flags::{Fault, Flag, Kind, Values};
 use quorate_text::flags_help;
@@ -36,6 +33,25 @@ static GATEWAY_FLAGS: [Flag; 7] = [
         "path to the client server TLS CA file for verifying the discovered endpoints when discovery-srv is provided.",
     ),
 ];
+
+/// A proxy as a program: it takes the arguments behind its name. If it ends early, it prints the reason
+/// and gives the exit code.
+type Program = fn(&[String]) -> Result<(), i32>;
+
+/// The proxy that `etcd NAME` runs, if `name` is one.
+pub(crate) fn find(name: &str) -> Option<Program> {
+    match name {
+        "gateway" => Some(gateway),
+        "grpc-proxy" => Some(grpc_proxy::grpc_proxy),
+        _ => None,
+    }
+}
+
+/// Runs a proxy on this thread, which serves all its connections.
+fn block_on(proxy: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| error.to_string())?.block_on(proxy)
+}
 
 /// The flags of `etcd PROGRAM start`. For any other command line it prints help or an error, and gives the exit code.
 fn start_flags(program: &str, starts: &str, flags: &'static [Flag], arguments: &[String]) -> Result<Values, i32> {
@@ -78,37 +94,19 @@ fn command_place(arguments: &[String]) -> Option<usize> {
     }
 }
 
-/// `etcd gateway`; the exit code.
-pub(crate) fn gateway(arguments: &[String]) -> i32 {
-    let flags = match start_flags("gateway", "start the gateway", &GATEWAY_FLAGS, arguments) {
-        Ok(flags) => flags,
-        Err(code) => return code,
-    };
-    if let Err(message) = logging::start("info", LogFormat::Json, &["default".to_owned()], None) {
-        eprintln!("{message}");
-        return 1;
-    }
-    match start_gateway(&flags) {
-        Ok(()) => 0,
-        Err(message) => {
-            println!("{message}");
-            1
-        }
-    }
+/// `etcd gateway`.
+fn gateway(arguments: &[String]) -> Result<(), i32> {
+    let flags = start_flags("gateway", "start the gateway", &GATEWAY_FLAGS, arguments)?;
+    logging::start_default("info").inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)?;
+    block_on(start_gateway(&flags)).inspect_err(|message| println!("{message}")).map_err(|_| 1)
 }
 
-fn start_gateway(flags: &Values) -> Result<(), String> {
+async fn start_gateway(flags: &Values) -> Result<(), String> {
     let listen = flags.text("listen-addr");
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let found = runtime.block_on(discover(flags, "trusted-ca-file"))?;
+    let found = discover(flags, "trusted-ca-file").await?;
     let records = match found.is_empty() {
         false => found.into_iter().map(|found| found.record).collect(),
-        true => {
-            let endpoints = flags.text("endpoints");
-            let endpoints = endpoints.split(',').filter(|_| !endpoints.is_empty());
-            endpoints.map(parse_endpoint).collect::<Result<Vec<_>, _>>()?
-        }
+        true => flags.texts("endpoints").iter().map(|text| parse_endpoint(text)).collect::<Result<Vec<_>, _>>()?,
     };
     let (host, _) = host_and_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
     let places = listen.to_socket_addrs().map_err(|_| format!("failed to resolve listen host: {host}"))?;
@@ -129,13 +127,11 @@ fn start_gateway(flags: &Values) -> Result<(), String> {
         Duration::ZERO => RETRY_DELAY_OF_ZERO,
         delay => delay,
     };
-    runtime.block_on(async {
-        pass_over_signals().map_err(|error| error.to_string())?;
-        let listener = tokio::net::TcpListener::bind(listen).await;
-        let listener = listener.map_err(|error| format!("listen tcp {listen}: {error}"))?;
-        Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;
-        Ok(())
-    })
+    pass_over_signals().map_err(|error| error.to_string())?;
+    let listener = tokio::net::TcpListener::bind(listen).await;
+    let listener = listener.map_err(|error| format!("listen tcp {listen}: {error}"))?;
+    Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;
+    Ok(())
 }
 
 fn parse_endpoint(text: &str) -> Result<Srv, String> {

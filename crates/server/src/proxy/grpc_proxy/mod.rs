@@ -15,7 +15,7 @@ mod watch;
 use crate::api::{response, unknown};
 use crate::http::profiles;
 use crate::proxy::discover::discover;
-use crate::proxy::start_flags;
+use crate::proxy::{block_on, start_flags};
 use crate::service::tell_ready;
 use cache::Cache;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -25,7 +25,6 @@ use listing::Listing;
 use namespace::Namespace;
 use parking_lot::Mutex;
 use quorate_member::logging;
-use quorate_member::logging::LogFormat;
 use quorate_member::remote::{Remote, RemoteSettings};
 use quorate_member::shutdown::StopSignals;
 use quorate_net::client_threads::ClientThreads;
@@ -85,65 +84,51 @@ fn passes(status: &Status, metadata: &HeaderMap) -> bool {
     status.code == Code::Unavailable && !is_answer
 }
 
-/// `etcd grpc-proxy`; the exit code.
-pub(crate) fn grpc_proxy(arguments: &[String]) -> i32 {
-    let flags = match start_flags("grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments) {
-        Ok(flags) => flags,
-        Err(code) => return code,
-    };
+/// `etcd grpc-proxy`.
+pub(super) fn grpc_proxy(arguments: &[String]) -> Result<(), i32> {
+    let flags = start_flags("grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments)?;
     let level = if flags.is_set("debug") { "debug" } else { "info" };
-    let started = logging::start(level, LogFormat::Json, &["default".to_owned()], None)
-        .and_then(|()| settings::resolve(&flags))
-        .and_then(|settings| run(&flags, settings));
-    match started {
-        Ok(()) => 0,
-        Err(message) => {
-            eprintln!("{message}");
-            1
-        }
-    }
+    let started = logging::start_default(level).and_then(|()| block_on(run(&flags)));
+    started.inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)
 }
 
-fn run(flags: &Values, settings: Settings) -> Result<(), String> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    runtime.block_on(async {
-        let found = discover(flags, "cacert").await?;
-        let endpoints = match found.is_empty() {
-            true => settings.endpoints.clone(),
-            false => found.iter().map(super::discover::Found::address).collect(),
-        };
-        let dialer = |protocol| TlsDialer::new(&settings.member_tls, protocol).map_err(|error| error.to_string());
-        let remote = RemoteSettings {
-            dialer: dialer(Protocol::Http2)?,
-            dial_timeout: DIAL_TIMEOUT,
-            keep_alive: settings.keep_alive,
-            pings_idle: settings.pings_idle,
-        };
-        let proxy = Arc::new(Proxy {
-            remote: Remote::new(remote, endpoints, settings.answer_bytes_max),
-            namespace: Some(settings.namespace.as_str()).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
-            cache: Arc::default(),
-            shares: watch::Shares::default(),
-            newest_revision: settings.orders_reads.then(AtomicI64::default),
-            listing: Listing {
-                advertised: settings.advertised.clone(),
-                prefix: settings.resolver_prefix.clone(),
-                ttl_seconds: settings.resolver_ttl_seconds,
-            },
-            registration: Mutex::default(),
-            request_bytes_max: settings.request_bytes_max,
-            answer_bytes_max: settings.answer_bytes_max,
-            calls: pages::Calls::default(),
-            logs_calls: settings.logs_calls,
-            serves_profiles: flags.is_set("enable-pprof"),
-            pages_dialer: dialer(Protocol::Http1)?,
-        });
-        if proxy.serves_profiles {
-            profiles::enable();
-        }
-        serve(proxy, &settings).await
-    })
+async fn run(flags: &Values) -> Result<(), String> {
+    let settings = settings::resolve(flags)?;
+    let found = discover(flags, "cacert").await?;
+    let endpoints = match found.is_empty() {
+        true => settings.endpoints.clone(),
+        false => found.iter().map(super::discover::Found::address).collect(),
+    };
+    let dialer = |protocol| TlsDialer::new(&settings.member_tls, protocol).map_err(|error| error.to_string());
+    let remote = RemoteSettings {
+        dialer: dialer(Protocol::Http2)?,
+        dial_timeout: DIAL_TIMEOUT,
+        keep_alive: settings.keep_alive,
+        pings_idle: settings.pings_idle,
+    };
+    let proxy = Arc::new(Proxy {
+        remote: Remote::new(remote, endpoints, settings.answer_bytes_max),
+        namespace: Some(settings.namespace.as_str()).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
+        cache: Arc::default(),
+        shares: watch::Shares::default(),
+        newest_revision: settings.orders_reads.then(AtomicI64::default),
+        listing: Listing {
+            advertised: settings.advertised.clone(),
+            prefix: settings.resolver_prefix.clone(),
+            ttl_seconds: settings.resolver_ttl_seconds,
+        },
+        registration: Mutex::default(),
+        request_bytes_max: settings.request_bytes_max,
+        answer_bytes_max: settings.answer_bytes_max,
+        calls: pages::Calls::default(),
+        logs_calls: settings.logs_calls,
+        serves_profiles: flags.is_set("enable-pprof"),
+        pages_dialer: dialer(Protocol::Http1)?,
+    });
+    if proxy.serves_profiles {
+        profiles::enable();
+    }
+    serve(proxy, &settings).await
 }
 
 async fn serve(proxy: Arc<Proxy>, settings: &Settings) -> Result<(), String> {
