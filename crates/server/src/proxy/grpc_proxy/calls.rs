@@ -37,34 +37,33 @@ pub(super) async fn answer(
     stopping: Stopping,
 ) -> Result<Reply, Status> {
     let head = CallHead::read(&headers)?;
+    let reader = |bytes_max| MessageReader::new(body, bytes_max, head.encoding);
     match method {
         Method::Watch => {
-            let reader = MessageReader::new(body, REQUEST_BYTES_MAX, head.encoding);
             // Equal watches are shared by those who are judged alike.
-            Ok(Reply::Stream(watch::watch(proxy.clone(), identity(headers), reader, stopping)))
+            Ok(Reply::Stream(watch::watch(proxy.clone(), identity(headers), reader(REQUEST_BYTES_MAX), stopping)))
         }
         Method::LeaseKeepAlive => {
-            let reader = MessageReader::new(body, REQUEST_BYTES_MAX, head.encoding);
-            Ok(Reply::Stream(leases::keep_alive(proxy.clone(), identity(headers), reader, stopping)))
+            Ok(Reply::Stream(leases::keep_alive(proxy.clone(), identity(headers), reader(REQUEST_BYTES_MAX), stopping)))
         }
         _ => {
-            let bytes_max = proxy.request_bytes_max.max(REQUEST_BYTES_MAX);
-            let message = MessageReader::new(body, bytes_max, head.encoding).unary().await?;
-            let metadata = forwarded(headers);
-            let message = match &proxy.namespace {
-                Some(namespace) => namespace.request(method, message)?,
-                None => message,
-            };
-            if message.len() > proxy.request_bytes_max {
-                let text = format!(
-                    "trying to send message larger than max ({} vs. {})",
-                    message.len(),
-                    proxy.request_bytes_max
-                );
+            let bytes_max = proxy.settings.request_bytes_max;
+            let message = reader(bytes_max.max(REQUEST_BYTES_MAX)).unary().await?;
+            let message = placed(proxy, method, message)?;
+            if message.len() > bytes_max {
+                let text = format!("trying to send message larger than max ({} vs. {bytes_max})", message.len());
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
-            unary(proxy, method, metadata, message).await
+            unary(proxy, method, forwarded(headers), message).await
         }
+    }
+}
+
+/// A request as the cluster gets it: with `--namespace`, in it.
+pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
+    match &proxy.settings.namespace {
+        Some(namespace) => namespace.request(method, message),
+        None => Ok(message),
     }
 }
 
@@ -85,8 +84,8 @@ fn forwarded(mut headers: HeaderMap) -> HeaderMap {
 
 async fn unary(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
     match method {
-        Method::MemberList if !proxy.listing.advertised.is_empty() => {
-            let list = proxy.listing.members(proxy, &metadata).await;
+        Method::MemberList if !proxy.settings.listing.advertised.is_empty() => {
+            let list = proxy.settings.listing.members(proxy, &metadata).await;
             Ok(Reply::Message(framed_bytes(&list.encode_to_vec())))
         }
         Method::Range => range(proxy, metadata, message).await,
@@ -187,11 +186,11 @@ async fn send(proxy: &Proxy, method: Method, metadata: &HeaderMap, message: &Byt
 
 /// The whole answer to a unary call, as the client gets it.
 pub(super) async fn whole(proxy: &Proxy, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Bytes, Status> {
-    let answer = send(proxy, method, &metadata, &message).await?.only(proxy.answer_bytes_max).await?;
+    let answer = send(proxy, method, &metadata, &message).await?.only(proxy.settings.answer_bytes_max).await?;
     if let Some(newest) = &proxy.newest_revision {
         newest.fetch_max(revision_of(&answer), Relaxed);
     }
-    match &proxy.namespace {
+    match &proxy.settings.namespace {
         Some(namespace) => namespace.answer(method, answer),
         None => Ok(answer),
     }
@@ -199,22 +198,22 @@ pub(super) async fn whole(proxy: &Proxy, method: Method, metadata: HeaderMap, me
 
 /// The answer, in pieces where nothing has to be looked at.
 async fn ask(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
-    let is_rewritten = proxy.namespace.is_some() && Namespace::concerns(method);
+    let is_rewritten = proxy.settings.namespace.is_some() && Namespace::concerns(method);
     let is_followed = proxy.newest_revision.is_some() && method.service() == Method::Range.service();
     if method.kind() == Kind::Unary && (is_rewritten || is_followed) {
         return Ok(Reply::Message(framed_bytes(&whole(proxy, method, metadata, message).await?)));
     }
     let answer = send(proxy, method, &metadata, &message).await?;
     if is_rewritten {
-        return Ok(Reply::Stream(rewritten(proxy.clone(), method, answer.messages(proxy.answer_bytes_max))));
+        return Ok(Reply::Stream(rewritten(proxy.clone(), method, answer.messages(proxy.settings.answer_bytes_max))));
     }
-    Ok(Reply::Stream(answer.chunks(proxy.answer_bytes_max)))
+    Ok(Reply::Stream(answer.chunks(proxy.settings.answer_bytes_max)))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {
     Box::pin(stream::unfold(Some((proxy, messages)), move |state| async move {
         let (proxy, mut messages) = state?;
-        let namespace = proxy.namespace.as_ref()?;
+        let namespace = proxy.settings.namespace.as_ref()?;
         match messages.next().await.and_then(|next| next.map(|bytes| namespace.answer(method, bytes)).transpose()) {
             Ok(None) => None,
             Ok(Some(bytes)) => Some((Ok(Chunk { bytes: framed_bytes(&bytes), messages: 1 }), Some((proxy, messages)))),

@@ -4,7 +4,7 @@
 //! that it renews. The invariant: a proxy that is gone is listed no longer than its lease lives.
 
 use super::Proxy;
-use bytes::Bytes;
+use super::calls::{placed, whole};
 use http::HeaderMap;
 use quorate_member::remote::{Repeat, message_body};
 use quorate_net::grpc::request::framed;
@@ -111,7 +111,7 @@ impl Listing {
                 let repeat = Repeat::Harmless(request.clone());
                 let answer =
                     proxy.remote.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
-                let answer = answer.messages(proxy.answer_bytes_max).next().await?;
+                let answer = answer.messages(proxy.settings.answer_bytes_max).next().await?;
                 let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
                 Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))
             };
@@ -141,12 +141,8 @@ async fn call<Q: Message, A: Message + Default>(
     metadata: &HeaderMap,
     request: &Q,
 ) -> Result<A, Status> {
-    let message: Bytes = request.encode_to_vec().into();
-    let message = match &proxy.namespace {
-        Some(namespace) => namespace.request(method, message)?,
-        None => message,
-    };
-    let answer = super::calls::whole(proxy, method, metadata.clone(), message).await?;
+    let message = placed(proxy, method, request.encode_to_vec().into())?;
+    let answer = whole(proxy, method, metadata.clone(), message).await?;
     A::decode(answer).map_err(|_| Status::new(Code::Internal, "the server's answer is no message"))
 }
 

@@ -21,8 +21,6 @@ use cache::Cache;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
-use listing::Listing;
-use namespace::Namespace;
 use parking_lot::Mutex;
 use quorate_member::logging;
 use quorate_member::remote::{Remote, RemoteSettings};
@@ -60,20 +58,15 @@ const SYNC_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Shared by all connections.
 struct Proxy {
+    settings: Settings,
     remote: Remote,
-    namespace: Option<Namespace>,
     cache: Arc<Cache>,
     shares: watch::Shares,
     /// With `--experimental-serializable-ordering`: the newest revision that was answered.
     newest_revision: Option<AtomicI64>,
-    listing: Listing,
     /// The lease under which this proxy is registered.
     registration: Mutex<Option<i64>>,
-    request_bytes_max: usize,
-    answer_bytes_max: usize,
     calls: pages::Calls,
-    logs_calls: bool,
-    serves_profiles: bool,
     /// For the members' pages.
     pages_dialer: TlsDialer,
 }
@@ -108,30 +101,22 @@ async fn run(flags: &Values) -> Result<(), String> {
     };
     let proxy = Arc::new(Proxy {
         remote: Remote::new(remote, endpoints, settings.answer_bytes_max),
-        namespace: Some(settings.namespace.as_str()).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
         cache: Arc::default(),
         shares: watch::Shares::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
-        listing: Listing {
-            advertised: settings.advertised.clone(),
-            prefix: settings.resolver_prefix.clone(),
-            ttl_seconds: settings.resolver_ttl_seconds,
-        },
         registration: Mutex::default(),
-        request_bytes_max: settings.request_bytes_max,
-        answer_bytes_max: settings.answer_bytes_max,
         calls: pages::Calls::default(),
-        logs_calls: settings.logs_calls,
-        serves_profiles: flags.is_set("enable-pprof"),
         pages_dialer: dialer(Protocol::Http1)?,
+        settings,
     });
-    if proxy.serves_profiles {
+    if proxy.settings.serves_profiles {
         profiles::enable();
     }
-    serve(proxy, &settings).await
+    serve(proxy).await
 }
 
-async fn serve(proxy: Arc<Proxy>, settings: &Settings) -> Result<(), String> {
+async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
+    let settings = &proxy.settings;
     let mut signals = StopSignals::listen().map_err(|error| error.to_string())?;
     let acceptor = match settings.client_tls.is_empty() {
         true => None,
@@ -176,19 +161,19 @@ async fn serve(proxy: Arc<Proxy>, settings: &Settings) -> Result<(), String> {
         accepting(listener, true);
     }
     accepting(listener, false);
-    if !proxy.listing.prefix.is_empty() {
+    if !settings.listing.prefix.is_empty() {
         let proxy = proxy.clone();
-        tokio::spawn(async move { proxy.listing.keep_registered(proxy.clone()).await });
+        tokio::spawn(async move { proxy.settings.listing.keep_registered(proxy.clone()).await });
     }
     if let Some(interval) = settings.sync_interval {
-        tokio::spawn(follow_members(proxy.clone(), interval, settings.is_encrypted));
+        tokio::spawn(follow_members(proxy.clone(), interval));
     }
     tracing::info!(address, endpoints = proxy.remote.endpoints().join(","), "started gRPC proxy");
     tell_ready();
     let signal = signals.next().await;
     tracing::info!(signal, "stop listening gRPC proxy client requests");
     // Clients are told where else to go before they lose this one.
-    proxy.listing.leave(&proxy).await;
+    settings.listing.leave(&proxy).await;
     // Nobody listens if no connection is open.
     let _ = stop.send(true);
     tokio::time::sleep(FAREWELL).await;
@@ -209,7 +194,7 @@ async fn answer(
             return method_not_allowed(None);
         }
         let path = request.uri().path();
-        if proxy.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {
+        if proxy.settings.serves_profiles && !only_pages && path.starts_with(profiles::ROOT) {
             return Box::pin(profiles::answer(path, request.uri().query().unwrap_or(""))).await;
         }
         return pages::answer(&proxy, path).await;
@@ -219,7 +204,7 @@ async fn answer(
     proxy.calls.began(method);
     let (parts, body) = request.into_parts();
     let outcome = calls::answer(&proxy, method, parts.headers, body, stopping).await;
-    if proxy.logs_calls {
+    if proxy.settings.logs_calls {
         let code = outcome.as_ref().err().map_or("OK", |status| status.code.name());
         tracing::info!(method = method.path(), code, "a call was answered");
     }
@@ -237,7 +222,7 @@ async fn recover_order(proxy: &Proxy) {
 }
 
 /// Keeps the endpoints those of the members that serve clients.
-async fn follow_members(proxy: Arc<Proxy>, interval: Duration, is_encrypted: bool) {
+async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
@@ -256,7 +241,7 @@ async fn follow_members(proxy: Arc<Proxy>, interval: Duration, is_encrypted: boo
         };
         let serving = list.members.iter().filter(|member| !member.name.is_empty() && !member.is_learner);
         let urls = serving.flat_map(|member| &member.client_ur_ls);
-        let endpoints: Vec<_> = urls.filter_map(|url| parse_endpoint(url, is_encrypted).ok()).collect();
+        let endpoints: Vec<_> = urls.filter_map(|url| parse_endpoint(url, proxy.settings.is_encrypted).ok()).collect();
         // Better old endpoints than none.
         if !endpoints.is_empty() && proxy.remote.set_endpoints(endpoints) {
             tracing::info!(endpoints = proxy.remote.endpoints().join(","), "set etcd endpoints by autoSync");

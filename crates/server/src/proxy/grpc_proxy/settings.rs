@@ -1,10 +1,11 @@
 //! The command line of `etcd grpc-proxy start`: etcd's flags, and every rule between them.
 
+use super::listing::Listing;
+use super::namespace::Namespace;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
 use quorate_text::flags::{Flag, Kind, Values};
-use quorate_text::urls::parse_endpoint;
-use quorate_text::urls::{Address, parse as parse_url};
+use quorate_text::urls::{Address, parse as parse_url, parse_endpoint};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::path::PathBuf;
@@ -73,12 +74,11 @@ pub(super) struct Settings {
     pub(super) connection: ConnectionSettings,
     pub(super) request_bytes_max: usize,
     pub(super) answer_bytes_max: usize,
-    pub(super) namespace: String,
-    pub(super) advertised: String,
-    pub(super) resolver_prefix: String,
-    pub(super) resolver_ttl_seconds: i64,
+    pub(super) namespace: Option<Namespace>,
+    pub(super) listing: Listing,
     pub(super) orders_reads: bool,
     pub(super) logs_calls: bool,
+    pub(super) serves_profiles: bool,
 }
 
 fn path(flags: &Values, name: &str) -> Option<PathBuf> {
@@ -152,12 +152,11 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
         },
         request_bytes_max: bytes("max-send-bytes", SEND_BYTES_MAX_DEFAULT),
         answer_bytes_max,
-        namespace: flags.text("namespace").to_owned(),
-        advertised,
-        resolver_prefix: prefix.to_owned(),
-        resolver_ttl_seconds: ttl,
+        namespace: Some(flags.text("namespace")).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
+        listing: Listing { advertised, prefix: prefix.to_owned(), ttl_seconds: ttl },
         orders_reads: flags.is_set("experimental-serializable-ordering"),
         logs_calls: flags.is_set("experimental-enable-grpc-logging"),
+        serves_profiles: flags.is_set("enable-pprof"),
         client_tls,
         member_tls,
     })

@@ -225,7 +225,7 @@ impl Client {
         }
         let start_revision = request.start_revision;
         let mut request = WatchCreateRequest { start_revision: 0, watch_id: 0, ..request };
-        if let Some(namespace) = &self.proxy.namespace {
+        if let Some(namespace) = &self.proxy.settings.namespace {
             namespace.watch(&mut request);
         }
         let terms = Arc::new(Terms { request, metadata: self.metadata.clone() });

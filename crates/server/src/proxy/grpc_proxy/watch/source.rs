@@ -164,7 +164,7 @@ impl Source {
             // Its client knows it as one that stands, and is told that it ends.
             (response.created, response.watch_id) = (false, 0);
         }
-        let body = match &self.proxy.namespace {
+        let body = match &self.proxy.settings.namespace {
             Some(namespace) if !response.events.is_empty() => {
                 namespace.strip_events(&mut response);
                 response.encode_to_vec().into()
