@@ -18,19 +18,18 @@ use crate::proxy::discover::discover;
 use crate::proxy::{block_on, start_flags};
 use crate::service::tell_ready;
 use cache::Cache;
-use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_member::logging;
+use quorate_member::metrics::Counter;
 use quorate_member::remote::{Remote, RemoteSettings};
 use quorate_member::shutdown::StopSignals;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection;
-use quorate_net::grpc::body::ReplyBody;
-use quorate_net::grpc::body::refused;
+use quorate_net::grpc::body::{ReplyBody, refused};
 use quorate_net::grpc::failure::NO_LEADER;
-use quorate_net::grpc::head::is_grpc;
+use quorate_net::grpc::head::{content_type, is_grpc};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, ReusePort, accept_all, claim_all, listen_all};
 use quorate_net::load::Loads;
@@ -66,7 +65,8 @@ struct Proxy {
     newest_revision: Option<AtomicI64>,
     /// The lease under which this proxy is registered.
     registration: Mutex<Option<i64>>,
-    calls: pages::Calls,
+    /// Calls that began, by method.
+    calls: [Counter; Method::ALL.len()],
     /// For the members' pages.
     pages_dialer: TlsDialer,
 }
@@ -105,7 +105,7 @@ async fn run(flags: &Values) -> Result<(), String> {
         shares: watch::Shares::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
         registration: Mutex::default(),
-        calls: pages::Calls::default(),
+        calls: std::array::from_fn(|_| Counter::default()),
         pages_dialer: dialer(Protocol::Http1)?,
         settings,
     });
@@ -186,9 +186,9 @@ async fn answer(
     stopping: signal::Receiver<bool>,
     only_pages: bool,
 ) -> Response<ReplyBody> {
-    let content_type = request.headers().get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
-    let is_call =
-        is_grpc(content_type) && request.version() == Version::HTTP_2 && request.method() == http::Method::POST;
+    let is_call = is_grpc(content_type(&request))
+        && request.version() == Version::HTTP_2
+        && request.method() == http::Method::POST;
     if only_pages || !is_call {
         if request.method() != http::Method::GET {
             return method_not_allowed(None);
@@ -201,7 +201,7 @@ async fn answer(
     }
     let path = request.uri().path();
     let Some(method) = Method::find(path) else { return refused(&unknown(path)) };
-    proxy.calls.began(method);
+    proxy.calls[method as usize].increment();
     let (parts, body) = request.into_parts();
     let outcome = calls::answer(&proxy, method, parts.headers, body, stopping).await;
     if proxy.settings.logs_calls {

@@ -104,16 +104,12 @@ impl Namespace {
     }
 
     fn key(&self, key: &mut Bytes) -> Result<(), Status> {
-        if key.is_empty() {
-            // With the prefix it would be a key after all.
-            return Err(KEY_NOT_PROVIDED);
-        }
-        *key = [&self.prefix[..], key].concat().into();
-        Ok(())
+        self.range(key, &mut Bytes::new())
     }
 
     fn range(&self, key: &mut Bytes, end: &mut Bytes) -> Result<(), Status> {
         if key.is_empty() {
+            // With the prefix it would be a key after all.
             return Err(KEY_NOT_PROVIDED);
         }
         (*key, *end) = self.placed(key, end);

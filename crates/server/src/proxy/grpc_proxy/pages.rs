@@ -3,9 +3,9 @@
 use super::{Proxy, calls};
 use crate::metrics_page::{figures, method_labels};
 use http::header::HeaderValue;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use quorate_member::metrics::exposition::Exposition;
-use quorate_member::peer::ask;
+use quorate_member::peer::fetch;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::request::framed;
@@ -15,10 +15,10 @@ use quorate_net::reply::{JSON, content, not_found, refusal};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
-use quorate_text::urls::{Address, parse as parse_url};
+use quorate_text::urls::parse as parse_url;
 use serde_json::json;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -31,21 +31,6 @@ const READ_PATIENCE: Duration = Duration::from_secs(1);
 const WATCH_PATIENCE: Duration = Duration::from_secs(3);
 /// How long a member may take to show its figures.
 const PAGE_PATIENCE: Duration = Duration::from_secs(5);
-
-/// Calls that began, by method.
-pub(super) struct Calls([AtomicU64; Method::ALL.len()]);
-
-impl Default for Calls {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| AtomicU64::new(0)))
-    }
-}
-
-impl Calls {
-    pub(super) fn began(&self, method: Method) {
-        self.0[method as usize].fetch_add(1, Relaxed);
-    }
-}
 
 /// Answers a request that is no call.
 pub(super) async fn answer(proxy: &Arc<Proxy>, path: &str) -> Response<ReplyBody> {
@@ -103,10 +88,7 @@ async fn proxy_health(proxy: &Arc<Proxy>) -> Result<(), String> {
 async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
     for endpoint in proxy.remote.endpoints() {
         let Ok(address) = parse_url(&endpoint) else { continue };
-        let Address { host, port, .. } = &address;
-        let request = Request::get("/metrics").header(http::header::HOST, format!("{host}:{port}"));
-        let request = request.body(http_body_util::Full::default()).expect("a path of this program");
-        match ask(&address, request, &proxy.pages_dialer, PAGE_PATIENCE).await {
+        match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_PATIENCE).await {
             Ok(answer) if answer.status == StatusCode::OK => return content(TEXT, answer.body),
             Ok(_) | Err(_) => {}
         }
@@ -132,9 +114,8 @@ fn own_metrics(proxy: &Proxy) -> String {
         "Responses of watches that the cluster did not have to send once more.",
     )
     .show(proxy.shares.events_spared.load(Relaxed));
-    out.counter("grpc_server_started_total", "Total number of RPCs started on the server.").show_each(
-        Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls.0[method as usize].load(Relaxed))),
-    );
+    out.counter("grpc_server_started_total", "Total number of RPCs started on the server.")
+        .show_each(Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls[method as usize].get())));
     figures(&mut out, ClientThreads::only_this().tasks());
     out.finish()
 }

@@ -62,34 +62,23 @@ pub(super) struct Outbox {
 impl Outbox {
     /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
     pub(super) fn try_put(&self, told: Told) -> Result<(), Told> {
+        self.offer([told]).map_err(|[told]| told)
+    }
+
+    /// Puts all in, or nothing if there is no room; they come back then.
+    pub(super) fn offer<All: AsRef<[Told]> + IntoIterator<Item = Told>>(&self, all: All) -> Result<(), All> {
         let mut state = self.state.lock();
-        if state.is_closed {
+        if state.is_closed || all.as_ref().is_empty() {
             return Ok(());
         }
         if state.is_full() {
-            return Err(told);
+            return Err(all);
         }
-        state.bytes += told.bytes();
-        state.queue.push_back(told);
-        drop(state);
-        self.filled.notify_one();
-        Ok(())
-    }
-
-    /// Puts all in, or nothing if there is no room; whether it did.
-    pub(super) fn offer(&self, all: Vec<Told>) -> bool {
-        let mut state = self.state.lock();
-        if state.is_closed || all.is_empty() {
-            return true;
-        }
-        if state.is_full() {
-            return false;
-        }
-        state.bytes += all.iter().map(Told::bytes).sum::<usize>();
+        state.bytes += all.as_ref().iter().map(Told::bytes).sum::<usize>();
         state.queue.extend(all);
         drop(state);
         self.filled.notify_one();
-        true
+        Ok(())
     }
 
     /// Puts something in once there is room.

@@ -291,7 +291,7 @@ fn hand_out(share: &mut Share, next: i64, parts: &[Part], first: i64) -> Vec<Wat
         if watcher.is_over() {
             continue;
         }
-        if watcher.outbox.offer(watcher.told(parts, first)) {
+        if watcher.outbox.offer(watcher.told(parts, first)).is_ok() {
             watcher.next = watcher.next.max(next);
             share.watchers.push(watcher);
         } else {
