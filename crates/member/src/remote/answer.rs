@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_proto::Message;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -60,12 +59,6 @@ impl Answer {
             ));
         }
         Ok(Self { headers: parts.headers, body, is_over })
-    }
-
-    /// The only message of a unary call, decoded.
-    pub async fn message<M: Message + Default>(self, bytes_max: usize) -> Result<M, Status> {
-        let bytes = self.only(bytes_max).await?;
-        M::decode(bytes).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
     }
 
     /// The only message of a unary call.

@@ -19,6 +19,7 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// What a request carries.
@@ -194,15 +195,20 @@ impl Remote {
         Ok(Conversation { requests, answers: answer.messages(self.answer_bytes_max) })
     }
 
-    /// A unary call of this process.
+    /// A unary call of this process, which fails after `patience`.
     pub async fn call<Q: Message, A: Message + Default>(
         &self,
         method: Method,
         metadata: &HeaderMap,
         request: &Q,
+        patience: Duration,
     ) -> Result<A, Status> {
-        let message = framed(request);
-        let answer = self.send(method, metadata, message_body(message), Repeat::Never).await?;
-        answer.message(self.answer_bytes_max).await
+        let asking = async {
+            let answer = self.send(method, metadata, message_body(framed(request)), Repeat::Never).await?;
+            answer.only(self.answer_bytes_max).await
+        };
+        let late = |_| Status::new(Code::DeadlineExceeded, "no answer in time");
+        let answer = tokio::time::timeout(patience, asking).await.map_err(late)??;
+        A::decode(answer).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
     }
 }

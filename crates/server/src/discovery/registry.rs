@@ -199,10 +199,7 @@ impl Registry<'_> {
 
     async fn once<Q: Message, A: Message + Default>(&self, method: Method, request: &Q) -> Result<A, Status> {
         let metadata = self.metadata.lock().clone();
-        let asking = self.remote.call(method, &metadata, request);
-        timeout(self.settings.request_timeout, asking)
-            .await
-            .unwrap_or_else(|_| Err(Status::new(Code::DeadlineExceeded, "no answer in time")))
+        self.remote.call(method, &metadata, request, self.settings.request_timeout).await
     }
 }
 

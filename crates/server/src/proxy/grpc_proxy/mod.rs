@@ -226,16 +226,11 @@ async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
-        let metadata = HeaderMap::new();
-        let asking = proxy.remote.call::<_, MemberListResponse>(Method::MemberList, &metadata, &request);
-        let list = match tokio::time::timeout(SYNC_PATIENCE, asking).await {
-            Ok(Ok(list)) => list,
-            Ok(Err(status)) => {
+        let answer = proxy.remote.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_PATIENCE).await;
+        let list: MemberListResponse = match answer {
+            Ok(list) => list,
+            Err(status) => {
                 tracing::info!(error = &*status.message, "Auto sync endpoints failed.");
-                continue;
-            }
-            Err(_) => {
-                tracing::info!(error = "no answer in time", "Auto sync endpoints failed.");
                 continue;
             }
         };
