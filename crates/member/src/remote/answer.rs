@@ -80,27 +80,18 @@ impl Answer {
 
     /// The bytes as they come, to be given on.
     pub fn chunks(self, bytes_max: usize) -> ChunkStream {
-        let begun = (self.body, MessageBounds::new(bytes_max), self.is_over);
-        Box::pin(stream::unfold(begun, |(mut body, mut bounds, is_over)| async move {
-            if is_over {
-                return None;
+        if self.is_over {
+            return Box::pin(stream::empty());
+        }
+        Box::pin(stream::try_unfold((self.body, MessageBounds::new(bytes_max)), |(mut body, mut bounds)| async move {
+            while let Some(frame) = body.frame().await {
+                match frame.map_err(|error| lost(&error))?.into_data() {
+                    Ok(bytes) if bytes.is_empty() => {}
+                    Ok(bytes) => return Ok(Some((Chunk { messages: bounds.check(&bytes)?, bytes }, (body, bounds)))),
+                    Err(frame) => return outcome(frame.trailers_ref()).map(|()| None),
+                }
             }
-            loop {
-                let item = match body.frame().await {
-                    Some(Ok(frame)) => match frame.into_data() {
-                        Ok(bytes) if bytes.is_empty() => continue,
-                        Ok(bytes) => bounds.check(&bytes).map(|messages| Chunk { bytes, messages }),
-                        Err(frame) => match outcome(frame.trailers_ref()) {
-                            Ok(()) => return None,
-                            Err(status) => Err(status),
-                        },
-                    },
-                    Some(Err(error)) => Err(lost(&error)),
-                    None => Err(outcome(None).expect_err("no trailers are no good end")),
-                };
-                let is_over = item.is_err();
-                return Some((item, (body, bounds, is_over)));
-            }
+            outcome(None).map(|()| None)
         }))
     }
 }

@@ -211,13 +211,10 @@ async fn ask(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: B
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {
-    Box::pin(stream::unfold(Some((proxy, messages)), move |state| async move {
-        let (proxy, mut messages) = state?;
-        let namespace = proxy.settings.namespace.as_ref()?;
-        match messages.next().await.and_then(|next| next.map(|bytes| namespace.answer(method, bytes)).transpose()) {
-            Ok(None) => None,
-            Ok(Some(bytes)) => Some((Ok(Chunk { bytes: framed_bytes(&bytes), messages: 1 }), Some((proxy, messages)))),
-            Err(status) => Some((Err(status), None)),
-        }
+    Box::pin(stream::try_unfold((proxy, messages), move |(proxy, mut messages)| async move {
+        let Some(namespace) = &proxy.settings.namespace else { return Ok(None) };
+        let Some(message) = messages.next().await? else { return Ok(None) };
+        let bytes = framed_bytes(&namespace.answer(method, message)?);
+        Ok(Some((Chunk { bytes, messages: 1 }, (proxy, messages))))
     }))
 }
