@@ -15,8 +15,6 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use rand::RngCore;
-
 /// The largest answer by UDP without an agreement on more; a longer one is cut and asked for again by TCP.
 const UDP_BYTES_MAX: usize = 512;
 /// A name in an answer may refer to an earlier place this often before it is taken for a trap.
@@ -91,9 +89,8 @@ enum Answer {
 }
 
 fn ask(server: SocketAddr, name: &str, patience: Duration) -> std::io::Result<Answer> {
-    let id = u16::try_from(rand::rng().next_u32() & 0xffff).expect("masked");
     let invalid = || std::io::Error::new(std::io::ErrorKind::InvalidInput, "no such host");
-    let question = question(id, name).ok_or_else(invalid)?;
+    let question = question(rand::random(), name).ok_or_else(invalid)?;
     let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any)?;
     socket.connect(server)?;

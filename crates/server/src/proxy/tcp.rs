@@ -4,9 +4,8 @@
 //! Invariant: a connection that comes in is closed only when no endpoint is left, or one of its ends is done.
 
 use crate::service::tell_ready;
-use parking_lot::Mutex;
 use quorate_dns::Srv;
-use rand::Rng as _;
+use rand::seq::IndexedRandom;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -42,10 +41,9 @@ impl Remote {
 
     async fn connect(&self) -> io::Result<TcpStream> {
         let Srv { target, port, .. } = &self.record;
-        match tokio::time::timeout(CONNECT_PATIENCE, quorate_dns::connect((target.as_str(), *port))).await {
-            Ok(connected) => connected,
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        }
+        tokio::time::timeout(CONNECT_PATIENCE, quorate_dns::connect((target.as_str(), *port)))
+            .await
+            .map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 
@@ -54,14 +52,11 @@ pub(super) struct Gateway {
     remotes: Vec<Remote>,
     retry_delay: Duration,
     picks: AtomicUsize,
-    /// One chooses at a time, so that a dead endpoint is tried by one connection only.
-    random: Mutex<rand::rngs::StdRng>,
 }
 
 impl Gateway {
     pub(super) fn new(remotes: Vec<Remote>, retry_delay: Duration) -> Self {
-        let random = Mutex::new(rand::SeedableRng::from_os_rng());
-        Self { remotes, retry_delay, picks: AtomicUsize::new(0), random }
+        Self { remotes, retry_delay, picks: AtomicUsize::new(0) }
     }
 
     /// Serves for ever.
@@ -117,20 +112,12 @@ impl Gateway {
     fn pick(&self) -> Option<&Remote> {
         let active = || self.remotes.iter().filter(|remote| remote.is_active.load(Relaxed));
         let priority = active().map(|remote| remote.record.priority).min()?;
-        let best = || active().filter(|remote| remote.record.priority == priority);
-        let weights: u32 = best().map(|remote| u32::from(remote.record.weight)).sum();
-        let unweighted: Vec<&Remote> = best().filter(|remote| remote.record.weight == 0).collect();
-        let mut random = self.random.lock();
-        if weights == 0 || (!unweighted.is_empty() && random.random_range(0..UNWEIGHTED_ONE_IN) == 0) {
+        let best = active().filter(|remote| remote.record.priority == priority);
+        let (weighted, unweighted): (Vec<&Remote>, Vec<&Remote>) = best.partition(|remote| remote.record.weight > 0);
+        if weighted.is_empty() || (!unweighted.is_empty() && rand::random_ratio(1, UNWEIGHTED_ONE_IN)) {
             return unweighted.get(self.picks.fetch_add(1, Relaxed) % unweighted.len()).copied();
         }
-        let mut chosen = random.random_range(0..weights);
-        best().find(|remote| {
-            let weight = u32::from(remote.record.weight);
-            let is_it = chosen < weight;
-            chosen = chosen.saturating_sub(weight);
-            is_it
-        })
+        weighted.choose_weighted(&mut rand::rng(), |remote| u32::from(remote.record.weight)).ok().copied()
     }
 
     async fn look_again(self: Arc<Self>) {
