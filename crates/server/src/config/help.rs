@@ -1,6 +1,6 @@
 //! What `--help` and a wrong flag print; made from the flag table.
 
-use super::table::{FLAGS, Flag, Kind, Section, Support};
+use super::table::{FLAGS, Flag, Kind, Support};
 use std::fmt::Write;
 
 /// The short text behind an error, as etcd prints it.
@@ -39,8 +39,8 @@ pub fn expectation_text(flag: &Flag) -> String {
     let values = match flag.kind {
         Kind::Text => "text".to_owned(),
         Kind::Bool => "true or false".to_owned(),
-        Kind::Int | Kind::Int64 => "a whole number".to_owned(),
-        Kind::Uint | Kind::Uint32 | Kind::Uint64 => "a whole number from 0 on".to_owned(),
+        Kind::Int => "a whole number".to_owned(),
+        Kind::Uint | Kind::Uint32 => "a whole number from 0 on".to_owned(),
         Kind::Duration => "a time with its unit, such as 500ms, 10s or 1h30m".to_owned(),
         Kind::Urls => "URLs such as http://127.0.0.1:2379, with commas between them".to_owned(),
         Kind::Choice(choices) => format!("one of {}", choices.join(", ")),
@@ -51,10 +51,10 @@ pub fn expectation_text(flag: &Flag) -> String {
 /// Every flag with its default, by section; it follows the usage.
 pub fn flags_text() -> String {
     let mut text = String::new();
-    for section in Section::ALL {
+    for flags in FLAGS.chunk_by(|one, next| one.section == next.section) {
         // Writing into a String cannot fail.
-        let _ = writeln!(text, "{}:", section.title());
-        for flag in FLAGS.iter().filter(|flag| flag.section == section) {
+        let _ = writeln!(text, "{}:", flags[0].section.title());
+        for flag in flags {
             let _ = writeln!(text, "  --{} '{}'", flag.name, flag.default);
             let _ = writeln!(text, "    {}", flag.help);
             match flag.support {

@@ -274,8 +274,8 @@ pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
         Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
         Kind::Text => Ok(()),
         Kind::Bool => parse_bool(text).map(drop).map_err(brief),
-        Kind::Int | Kind::Int64 => parse_int(text, 0).map(drop).map_err(brief),
-        Kind::Uint | Kind::Uint64 => parse_uint(text, 0).map(drop).map_err(brief),
+        Kind::Int => parse_int(text, 0).map(drop).map_err(brief),
+        Kind::Uint => parse_uint(text, 0).map(drop).map_err(brief),
         // Its text is that of another part of etcd.
         Kind::Uint32 => match parse_uint(text, 0)? {
             0..=0xffff_ffff => Ok(()),

@@ -25,16 +25,12 @@ pub enum Kind {
     Text,
     /// `true`, `false` and Go's other spellings.
     Bool,
-    /// A signed number.
-    Int,
     /// A signed 64-bit number.
-    Int64,
-    /// A number from 0 on.
+    Int,
+    /// A number from 0 on that fits 64 bits.
     Uint,
     /// A number that fits 32 bits.
     Uint32,
-    /// A number that fits 64 bits.
-    Uint64,
     /// Go's duration.
     Duration,
     /// URLs, comma separated.
@@ -80,19 +76,6 @@ pub enum Section {
 }
 
 impl Section {
-    /// In the order of the help text.
-    pub const ALL: [Self; 9] = [
-        Self::Member,
-        Self::Clustering,
-        Self::Security,
-        Self::Auth,
-        Self::Monitoring,
-        Self::Logging,
-        Self::Tracing,
-        Self::Features,
-        Self::Unsafe,
-    ];
-
     /// Its headline.
     pub fn title(self) -> &'static str {
         match self {
@@ -120,13 +103,13 @@ const fn flag(
     Flag { name, kind, default, section, support, help }
 }
 
-/// All flags, in the order of the help text.
+/// All flags, in the order of the help text: those of one section stand together.
 #[rustfmt::skip]
 pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "name", Kind::Text, "default", Support::Served, "Name of this member; the same in --initial-cluster."),
     flag(Section::Member, "data-dir", Kind::Text, "", Support::Served, "Folder of everything this member keeps; empty: NAME.etcd in the working folder."),
     flag(Section::Member, "wal-dir", Kind::Text, "", Support::Served, "Folder of the log alone, for example on a disk of its own; empty: inside the data folder."),
-    flag(Section::Member, "snapshot-count", Kind::Uint64, "10000", Support::Served, "Applied log entries after which a checkpoint is taken (at least 1000; also after 32 MiB)."),
+    flag(Section::Member, "snapshot-count", Kind::Uint, "10000", Support::Served, "Applied log entries after which a checkpoint is taken (at least 1000; also after 32 MiB)."),
     flag(Section::Member, "heartbeat-interval", Kind::Uint, "100", Support::Served, "Milliseconds between a leader's heartbeats."),
     flag(Section::Member, "election-timeout", Kind::Uint, "1000", Support::Served, "Milliseconds without a leader before an election; at least five heartbeats."),
     flag(Section::Member, "initial-election-tick-advance", Kind::Bool, "true", Support::Served, "Whether to elect at start without waiting for an election timeout."),
@@ -136,7 +119,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "max-snapshots", Kind::Uint, "5", Support::Deprecated("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."), "Snapshot files to keep."),
     flag(Section::Member, "max-wals", Kind::Uint, "5", Support::WithoutEffect, "Log files to keep."),
     flag(Section::Member, "memory-mlock", Kind::Bool, "false", Support::WithoutEffect, "Whether to lock the memory."),
-    flag(Section::Member, "quota-backend-bytes", Kind::Int64, "0", Support::Served, "Bytes of data before writes raise the NOSPACE alarm; 0: 2 GiB; negative: no limit."),
+    flag(Section::Member, "quota-backend-bytes", Kind::Int, "0", Support::Served, "Bytes of data before writes raise the NOSPACE alarm; 0: 2 GiB; negative: no limit."),
     flag(Section::Member, "backend-bbolt-freelist-type", Kind::Text, "map", Support::WithoutEffect, "Free list of etcd's storage engine."),
     flag(Section::Member, "backend-batch-interval", Kind::Duration, "", Support::WithoutEffect, "Longest time before etcd's storage engine commits."),
     flag(Section::Member, "backend-batch-limit", Kind::Int, "0", Support::WithoutEffect, "Operations before etcd's storage engine commits."),
@@ -244,7 +227,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "max-learners", Kind::Int, "1", Support::Served, "Learners in a cluster at the most."),
     flag(Section::Features, "compaction-sleep-interval", Kind::Duration, "10ms", Support::WithoutEffect, "Pause between etcd's steps of compaction."),
     flag(Section::Features, "downgrade-check-time", Kind::Duration, "5s", Support::Served, "Interval of looking whether a downgrade is complete; 0: never."),
-    flag(Section::Features, "snapshot-catchup-entries", Kind::Uint64, "5000", Support::WithoutEffect, "Log entries that etcd keeps for slow followers; Quorate counts bytes, at least 16 MiB of entries."),
+    flag(Section::Features, "snapshot-catchup-entries", Kind::Uint, "5000", Support::WithoutEffect, "Log entries that etcd keeps for slow followers; Quorate counts bytes, at least 16 MiB of entries."),
     flag(Section::Unsafe, "force-new-cluster", Kind::Bool, "false", Support::Served, "Makes a one-member cluster of this member's data."),
     flag(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false", Support::Served, "Leaves out every sync: a crash of the machine loses acknowledged writes."),
 ];

@@ -577,3 +577,11 @@ fn every_served_flag_reaches_the_configuration() {
         .collect();
     assert!(resolve(&given, Vec::new()).is_ok());
 }
+
+#[test]
+fn the_help_has_each_section_once() {
+    let text = flags_text();
+    let mut titles: Vec<&str> = text.lines().filter(|line| !line.is_empty() && !line.starts_with(' ')).collect();
+    titles.sort_unstable();
+    assert!(titles.windows(2).all(|pair| pair[0] != pair[1]), "{titles:?}");
+}
