@@ -5,7 +5,7 @@ use super::integrity::{self, IntegritySettings};
 use super::operability::{self, Operability};
 use super::parse::Values;
 use super::security::{self, Listening};
-use super::table::find_setting;
+use super::table::default_of;
 use crate::auth::options::{self, TokenOptions};
 use crate::backup::BackupSettings;
 use quorate_folder::layout::Folders;
@@ -172,8 +172,11 @@ impl Lookup<'_> {
         self.0.get(name).is_some_and(|text| !text.is_empty())
     }
     pub(super) fn text(&self, name: &'static str) -> &str {
-        let default = find_setting(name).expect("a setting of the table").default;
-        self.0.get(name).map_or(default, String::as_str)
+        self.0.get(name).map_or(default_of(name), String::as_str)
+    }
+    /// `None` for an empty text.
+    pub(super) fn optional<'a, T: From<&'a str>>(&'a self, name: &'static str) -> Option<T> {
+        Some(self.text(name)).filter(|text| !text.is_empty()).map(T::from)
     }
     pub(super) fn number(&self, name: &'static str) -> i64 {
         parse_int(self.text(name), 0).expect("checked by the flag's kind")
@@ -188,6 +191,10 @@ impl Lookup<'_> {
     pub(super) fn duration(&self, name: &'static str) -> Duration {
         parse_duration(self.text(name)).expect("checked by the flag's kind")
     }
+    /// `None` for a duration that is not above zero, which mostly means a default.
+    pub(super) fn above_zero(&self, name: &'static str) -> Option<Duration> {
+        Some(self.duration(name)).filter(|duration| !duration.is_zero())
+    }
     /// Refuses a duration that is not above zero.
     fn check_above_zero(&self, name: &'static str) -> Result<(), String> {
         let nanoseconds = parse_nanoseconds(self.text(name)).expect("checked by the flag's kind");
@@ -200,27 +207,30 @@ impl Lookup<'_> {
     }
     /// No URL at all leaves the default.
     pub(super) fn urls(&self, name: &'static str) -> Vec<String> {
-        let default = find_setting(name).expect("a setting of the table").default;
-        match Some(self.text(name)).filter(|text| !text.is_empty()).unwrap_or(default) {
+        match self.optional(name).unwrap_or(default_of(name)) {
             "" => Vec::new(),
             text => urls::parse_list(text).expect("checked by the flag's kind"),
         }
     }
-}
-
-impl Lookup<'_> {
+    /// The addresses of URLs to listen on.
+    pub(super) fn listening(&self, name: &'static str) -> Result<Vec<Address>, String> {
+        let bindable = |url: &String| match urls::parse(url)? {
+            address if address.is_bindable() => Ok(address),
+            _ => Err(format!("expected IP in URL for binding ({url})")),
+        };
+        self.urls(name).iter().map(bindable).collect()
+    }
     /// URLs that others are told. Whoever listens on all addresses and left the default tells them this machine's, as etcd does:
     /// `localhost` would lead them to themselves.
     fn advertised(&self, name: &'static str, listening: &[Address]) -> Vec<String> {
         let urls = self.urls(name);
-        let is_default = urls == [find_setting(name).expect("a setting of the table").default];
-        match listening.first().filter(|address| is_default && address.host == "0.0.0.0") {
-            Some(address) => match machine_address() {
-                Some(host) => vec![format!("http://{host}:{}", address.port)],
-                None => urls,
-            },
-            None => urls,
+        if urls == [default_of(name)]
+            && let Some(address) = listening.first().filter(|address| address.host == "0.0.0.0")
+            && let Some(host) = machine_address()
+        {
+            return vec![format!("http://{host}:{}", address.port)];
         }
+        urls
     }
 }
 
@@ -239,10 +249,7 @@ fn machine_address() -> Option<Ipv4Addr> {
 pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, String> {
     let given = Lookup(values);
     let name = given.text("name").to_owned();
-    let data_dir = match given.text("data-dir") {
-        "" => format!("{name}.etcd"),
-        folder => folder.to_owned(),
-    };
+    let data_dir: PathBuf = given.optional("data-dir").unwrap_or_else(|| format!("{name}.etcd").into());
     let heartbeat_interval_ms = given.unsigned("heartbeat-interval");
     let election_timeout_ms = given.unsigned("election-timeout");
     if heartbeat_interval_ms == 0 {
@@ -268,8 +275,8 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         let text = format!("requests of more than {REQUEST_BYTES_MAX} bytes are refused all the same");
         notes.push(Note::warning(&text, "--max-request-bytes".to_owned()));
     }
-    let listen_client_urls = listen(&given.urls("listen-client-urls"))?;
-    let listen_client_http_urls = listen(&given.urls("listen-client-http-urls"))?;
+    let listen_client_urls = given.listening("listen-client-urls")?;
+    let listen_client_http_urls = given.listening("listen-client-http-urls")?;
     if let Some(url) =
         listen_client_http_urls.iter().find(|url| listen_client_urls.iter().any(|it| it.is_same_place(url)))
     {
@@ -277,7 +284,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
         ));
     }
-    let listen_peer_urls = listen(&given.urls("listen-peer-urls"))?;
+    let listen_peer_urls = given.listening("listen-peer-urls")?;
     if listen_client_urls.is_empty() || listen_peer_urls.is_empty() {
         return Err("no valid URLs given".to_owned());
     }
@@ -302,17 +309,12 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         0 => QUOTA_BYTES_DEFAULT,
         bytes => u64::try_from(bytes).unwrap_or(0),
     };
-    let progress_interval = match given.duration("watch-progress-notify-interval") {
-        Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
-        interval => interval,
-    };
     let operability = operability::resolve(&given, &mut notes)?;
-    let data_dir = PathBuf::from(data_dir);
     let for_clients: Vec<Address> = listen_client_urls.iter().chain(&listen_client_http_urls).cloned().collect();
     let listening =
         Listening { client: &for_clients, peer: &listen_peer_urls, metrics: &operability.listen_metrics_urls };
     let (client_tls, peer_tls) = security::resolve(&given, &data_dir, &listening, &mut notes)?;
-    let wal_dir = Some(given.text("wal-dir")).filter(|folder| !folder.is_empty()).map(PathBuf::from);
+    let wal_dir: Option<PathBuf> = given.optional("wal-dir");
     let initial_cluster = match parse_cluster(&initial_cluster_text) {
         // Units and scripts outlive the clusters that they began.
         Err(reason) if (Folders { data: data_dir.clone(), wal: wal_dir.clone() }).has_store() => {
@@ -354,10 +356,10 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         integrity: integrity::resolve(&given, &operability.features),
         backup: BackupSettings {
             to: given.text("quorate-backup-to").to_owned(),
-            key_file: Some(given.text("quorate-backup-key-file")).filter(|path| !path.is_empty()).map(PathBuf::from),
+            key_file: given.optional("quorate-backup-key-file"),
             hold_bytes: given.unsigned("quorate-backup-hold-bytes"),
         },
-        progress_interval,
+        progress_interval: given.above_zero("watch-progress-notify-interval").unwrap_or(PROGRESS_INTERVAL_DEFAULT),
         tokens,
         bcrypt_cost: given.unsigned("bcrypt-cost"),
         http: HttpSettings {
@@ -392,15 +394,14 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
 fn connection_settings(given: &Lookup<'_>) -> ConnectionSettings {
     let defaults = ConnectionSettings::default();
     let streams = u32::try_from(given.unsigned("max-concurrent-streams")).expect("checked by the flag's kind");
-    let above_zero = |name| Some(given.duration(name)).filter(|duration| !duration.is_zero());
-    let keep_alive = above_zero("grpc-keepalive-interval").zip(above_zero("grpc-keepalive-timeout"));
+    let keep_alive = given.above_zero("grpc-keepalive-interval").zip(given.above_zero("grpc-keepalive-timeout"));
     let (keep_alive_interval, keep_alive_timeout) =
         keep_alive.unwrap_or((defaults.keep_alive_interval, defaults.keep_alive_timeout));
     ConnectionSettings {
         concurrent_streams_max: if streams == 0 { u32::MAX } else { streams },
         keep_alive_interval: keep_alive_interval.max(Duration::from_secs(1)),
         keep_alive_timeout,
-        ping_interval_min: above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
+        ping_interval_min: given.above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
     }
 }
 
@@ -412,15 +413,6 @@ fn check_hosts(flag: &str, expected: &str, urls: &[String]) -> Result<(), String
         Some(url) => Err(format!("--{flag} {:?} {expected} (unexpected empty host ({url}))", urls.join(","))),
         None => Ok(()),
     }
-}
-
-fn listen(list: &[String]) -> Result<Vec<Address>, String> {
-    list.iter()
-        .map(|url| {
-            let address = urls::parse(url)?;
-            if address.is_bindable() { Ok(address) } else { Err(format!("expected IP in URL for binding ({url})")) }
-        })
-        .collect()
 }
 
 /// `a=http://x:1,a=http://x:2,b=http://y:1` to names with sorted URLs.

@@ -2,10 +2,8 @@
 
 use super::checks::{Finding, Lookup};
 use quorate_net::tls::TlsSettings;
-use quorate_text::urls::Address;
-use quorate_text::urls::parse_endpoint;
+use quorate_text::urls::{Address, parse_endpoint};
 use std::fmt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// A store with the v3 API at which the first members meet.
@@ -65,13 +63,12 @@ pub(super) fn finding(given: &Lookup<'_>) -> Result<Finding, String> {
 }
 
 fn registry(given: &Lookup<'_>, token: &str, endpoints: &str) -> Result<RegistrySettings, String> {
-    let path = |name| Some(given.text(name)).filter(|path| !path.is_empty()).map(PathBuf::from);
     let tls = TlsSettings {
-        cert_file: path("discovery-cert"),
-        key_file: path("discovery-key"),
-        trusted_ca_file: path("discovery-cacert"),
+        cert_file: given.optional("discovery-cert"),
+        key_file: given.optional("discovery-key"),
+        trusted_ca_file: given.optional("discovery-cacert"),
         trusts_everybody: given.switch("discovery-insecure-skip-tls-verify"),
-        server_name: Some(given.text("discovery-server-name")).filter(|name| !name.is_empty()).map(str::to_owned),
+        server_name: given.optional("discovery-server-name"),
         ..TlsSettings::default()
     };
     // As in etcd's clients: whatever is said about TLS asks for it, where an endpoint itself leaves it open.
@@ -90,24 +87,18 @@ fn registry(given: &Lookup<'_>, token: &str, endpoints: &str) -> Result<Registry
     if token.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return Err(format!("--discovery-token: {token:?} is no part of a key's path"));
     }
-    let positive = |name, instead| match given.duration(name) {
-        Duration::ZERO => instead,
-        duration => duration,
-    };
-    let keep_alive = Some(given.duration("discovery-keepalive-time")).filter(|interval| !interval.is_zero());
+    let or_seconds = |name, seconds| given.above_zero(name).unwrap_or(Duration::from_secs(seconds));
+    let keep_alive = given.above_zero("discovery-keepalive-time");
     Ok(RegistrySettings {
         token: token.to_owned(),
         endpoints: addresses,
-        dial_timeout: positive("discovery-dial-timeout", Duration::from_secs(2)),
-        request_timeout: positive("discovery-request-timeout", Duration::from_secs(5)),
-        keep_alive: keep_alive.map(|interval| {
-            (interval.max(Duration::from_secs(1)), positive("discovery-keepalive-timeout", Duration::from_secs(6)))
-        }),
+        dial_timeout: or_seconds("discovery-dial-timeout", 2),
+        request_timeout: or_seconds("discovery-request-timeout", 5),
+        keep_alive: keep_alive
+            .map(|interval| (interval.max(Duration::from_secs(1)), or_seconds("discovery-keepalive-timeout", 6))),
         tls,
         user: user(given.text("discovery-user"), given.text("discovery-password"))?,
-        auth_token: Some(given.text("discovery-auth-token"))
-            .filter(|token| !token.is_empty())
-            .map(|token| Password(token.to_owned())),
+        auth_token: given.optional("discovery-auth-token").map(Password),
     })
 }
 

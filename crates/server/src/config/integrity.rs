@@ -21,19 +21,11 @@ pub struct IntegritySettings {
 }
 
 pub(super) fn resolve(given: &Lookup<'_>, features: &Features) -> IntegritySettings {
-    let own = given.duration("quorate-digest-interval");
-    let asked = match given.duration("corrupt-check-time") {
-        Duration::ZERO => own,
-        asked => asked,
-    };
-    let at_compactions = given.duration("compact-hash-check-time");
-    let digest_interval = match asked {
-        asked if !features.is_enabled("CompactHashCheck") || at_compactions.is_zero() => asked,
-        Duration::ZERO => at_compactions,
-        asked => asked.min(at_compactions),
-    };
+    let asked = given.above_zero("corrupt-check-time").or(given.above_zero("quorate-digest-interval"));
+    let at_compactions =
+        given.above_zero("compact-hash-check-time").filter(|_| features.is_enabled("CompactHashCheck"));
     IntegritySettings {
-        digest_interval,
+        digest_interval: asked.into_iter().chain(at_compactions).min().unwrap_or_default(),
         scrub_bytes_per_second: given.unsigned("quorate-scrub-rate").saturating_mul(1 << 20),
         initial_check: features.is_enabled("InitialCorruptCheck"),
         sticky_nospace: given.switch("quorate-sticky-nospace"),

@@ -84,22 +84,14 @@ pub(super) fn resolve(given: &Lookup<'_>, notes: &mut Vec<Note>) -> Result<Opera
         features,
         auto_compaction: auto_compaction(given.text("auto-compaction-mode"), given.text("auto-compaction-retention"))?,
         warning_apply_duration: given.duration("warning-apply-duration"),
-        warning_unary_request_duration: match given.duration("warning-unary-request-duration") {
-            Duration::ZERO => WARNING_UNARY_DEFAULT,
-            duration => duration,
-        },
+        warning_unary_request_duration: given
+            .above_zero("warning-unary-request-duration")
+            .unwrap_or(WARNING_UNARY_DEFAULT),
         metrics: match given.text("metrics") {
             "extensive" => MetricsDetail::Extensive,
             _ => MetricsDetail::Basic,
         },
-        listen_metrics_urls: given
-            .urls("listen-metrics-urls")
-            .iter()
-            .map(|url| {
-                let address = urls::parse(url)?;
-                if address.is_bindable() { Ok(address) } else { Err(format!("expected IP in URL for binding ({url})")) }
-            })
-            .collect::<Result<_, String>>()?,
+        listen_metrics_urls: given.listening("listen-metrics-urls")?,
         profiling_pages: given.switch("enable-pprof") || debug,
         request_pages: debug,
         log_rotation,

@@ -2,7 +2,7 @@
 
 use super::checks::{self, Config, Note};
 use super::file;
-use super::table::{FLAGS, Flag, Kind, Support, find};
+use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use quorate_member::features::Features;
 use quorate_text::flags::{go_fault, go_flag};
 use quorate_text::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
@@ -78,8 +78,7 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<P
                     from_file.insert(name.name, settled(name, text));
                 }
                 // Only where flags and variables say where to listen must they say what to advertise.
-                let advertised = find("advertise-client-urls").expect("a flag of the table");
-                from_file.entry(advertised.name).or_insert_with(|| advertised.default.to_owned());
+                from_file.entry("advertise-client-urls").or_insert_with_key(|name| default_of(name).to_owned());
                 from_file
             }
             None => {
@@ -214,7 +213,7 @@ fn offset_ports(values: &mut Values) -> Result<(), String> {
         if values.contains_key(listen) {
             continue;
         }
-        let default = urls::parse(find(listen).expect("a flag of the table").default).expect("a default is a URL");
+        let default = urls::parse(default_of(listen)).expect("a default is a URL");
         let port = u16::try_from(u64::from(default.port).saturating_add(offset))
             .map_err(|_| format!("--port-offset={offset} leads beyond the last port, 65535"))?;
         let url = format!("http://{}:{port}", default.host);

@@ -3,7 +3,7 @@
 use super::checks::{Lookup, Note};
 use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
 use quorate_text::urls::Address;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Longer validity is refused, years: it would be no date that every client reads.
 const VALIDITY_YEARS_MAX: u64 = 200;
@@ -29,26 +29,26 @@ pub(super) fn resolve(
         notes.push(Note::warning(text, format!("--cipher-suites {name}")));
     }
     let client = TlsSettings {
-        cert_file: path(given, "cert-file"),
-        key_file: path(given, "key-file"),
-        client_cert_file: path(given, "client-cert-file"),
-        client_key_file: path(given, "client-key-file"),
+        cert_file: given.optional("cert-file"),
+        key_file: given.optional("key-file"),
+        client_cert_file: given.optional("client-cert-file"),
+        client_key_file: given.optional("client-key-file"),
         client_cert_auth: given.switch("client-cert-auth"),
-        trusted_ca_file: path(given, "trusted-ca-file"),
-        crl_file: path(given, "client-crl-file"),
+        trusted_ca_file: given.optional("trusted-ca-file"),
+        crl_file: given.optional("client-crl-file"),
         allowed_common_names: list(given, "client-cert-allowed-cn"),
         allowed_hostnames: list(given, "client-cert-allowed-hostname"),
         skip_client_san_verification: given.switch("client-skip-client-san-verification"),
         ..common.clone()
     };
     let peer = TlsSettings {
-        cert_file: path(given, "peer-cert-file"),
-        key_file: path(given, "peer-key-file"),
-        client_cert_file: path(given, "peer-client-cert-file"),
-        client_key_file: path(given, "peer-client-key-file"),
+        cert_file: given.optional("peer-cert-file"),
+        key_file: given.optional("peer-key-file"),
+        client_cert_file: given.optional("peer-client-cert-file"),
+        client_key_file: given.optional("peer-client-key-file"),
         client_cert_auth: given.switch("peer-client-cert-auth"),
-        trusted_ca_file: path(given, "peer-trusted-ca-file"),
-        crl_file: path(given, "peer-crl-file"),
+        trusted_ca_file: given.optional("peer-trusted-ca-file"),
+        crl_file: given.optional("peer-crl-file"),
         allowed_common_names: list(given, "peer-cert-allowed-cn"),
         allowed_hostnames: list(given, "peer-cert-allowed-hostname"),
         skip_client_san_verification: given.switch("peer-skip-client-san-verification"),
@@ -161,10 +161,6 @@ fn warn_of_plain(settings: &TlsSettings, begin: &str, flag: &str, address: &Addr
         let text = format!("{begin} while {flag} is enabled; ignoring client cert auth for this URL");
         notes.push(Note::warning(&text, address.to_string()));
     }
-}
-
-fn path(given: &Lookup<'_>, name: &'static str) -> Option<PathBuf> {
-    Some(given.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
 }
 
 fn list(given: &Lookup<'_>, name: &'static str) -> Vec<String> {

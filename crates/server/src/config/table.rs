@@ -250,3 +250,8 @@ pub(crate) fn find(name: &str) -> Option<&'static Flag> {
 pub(crate) fn find_setting(name: &str) -> Option<&'static Flag> {
     find(name).or_else(|| FILE_SETTINGS.iter().find(|setting| setting.name == name))
 }
+
+/// The default of a setting that the code names.
+pub(crate) fn default_of(name: &str) -> &'static str {
+    find_setting(name).expect("a setting of the table").default
+}
