@@ -57,40 +57,48 @@ pub(crate) type Values = BTreeMap<&'static str, String>;
 
 /// Reads the arguments (without the program's name), then the environment or the configuration file.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Parsed, ConfigError> {
+    match read_arguments(arguments)? {
+        Arguments::Help => Ok(Parsed::Help),
+        Arguments::Version => Ok(Parsed::Version),
+        Arguments::Values { values, config_file } => {
+            let config = configure(values, config_file, environment).map_err(ConfigError::Settings)?;
+            Ok(Parsed::Run(Box::new(config)))
+        }
+    }
+}
+
+/// The settings of a command line that asks for a server.
+fn configure(
+    mut given: Values,
+    config_file: Option<String>,
+    environment: &[(String, String)],
+) -> Result<Config, String> {
     let mut notes = Vec::new();
-    let mut given = match read_arguments(arguments)? {
-        Arguments::Help => return Ok(Parsed::Help),
-        Arguments::Version => return Ok(Parsed::Version),
-        Arguments::Values { values, config_file } => match config_file.or_else(|| config_file_of(environment)) {
-            Some(path) => {
-                let text = std::fs::read_to_string(&path)
-                    .map_err(|error| ConfigError::Settings(format!("open {path}: {}", io_text::reason(&error))))?;
-                if !values.is_empty() {
-                    notes.push(Note::warning(
-                        "the configuration file is all that counts: flags and environment variables are ignored",
-                        path.clone(),
-                    ));
-                }
-                let mut from_file = Values::new();
-                for (name, text) in file::read(&text, &mut notes).map_err(ConfigError::Settings)? {
-                    check(name, &text)
-                        .map_err(|reason| ConfigError::Settings(format!("{path}: {}: {reason}", name.name)))?;
-                    from_file.insert(name.name, settled(name, text));
-                }
-                // Only where flags and variables say where to listen must they say what to advertise.
-                from_file.entry("advertise-client-urls").or_insert_with_key(|name| default_of(name).to_owned());
-                from_file
+    match config_file.or_else(|| config_file_of(environment)) {
+        Some(path) => {
+            if !given.is_empty() {
+                let text = "the configuration file is all that counts: flags and environment variables are ignored";
+                notes.push(Note::warning(text, path.clone()));
             }
-            None => {
-                let mut values = values;
-                read_environment(environment, &mut values, &mut notes)?;
-                values
-            }
-        },
-    };
+            given = read_file(&path, &mut notes)?;
+        }
+        None => read_environment(environment, &mut given, &mut notes)?,
+    }
     drop_without_effect(&mut given, &mut notes)?;
-    offset_ports(&mut given).map_err(ConfigError::Settings)?;
-    checks::resolve(&given, notes).map(|config| Parsed::Run(Box::new(config))).map_err(ConfigError::Settings)
+    offset_ports(&mut given)?;
+    checks::resolve(&given, notes)
+}
+
+fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+    let mut values = Values::new();
+    for (flag, text) in file::read(&text, notes)? {
+        check(flag, &text).map_err(|reason| format!("{path}: {}: {reason}", flag.name))?;
+        values.insert(flag.name, settled(flag, text));
+    }
+    // Only where flags and variables say where to listen must they say what to advertise.
+    values.entry("advertise-client-urls").or_insert_with_key(|name| default_of(name).to_owned());
+    Ok(values)
 }
 
 enum Arguments {
@@ -172,7 +180,7 @@ fn read_environment(
     environment: &[(String, String)],
     values: &mut Values,
     notes: &mut Vec<Note>,
-) -> Result<(), ConfigError> {
+) -> Result<(), String> {
     let given: Vec<&'static str> = values.keys().copied().collect();
     for (variable, text) in environment.iter().filter(|(name, _)| name.starts_with("ETCD_")) {
         let Some(flag) = FLAGS.iter().find(|flag| variable_name(flag.name) == *variable) else {
@@ -182,18 +190,16 @@ fn read_environment(
             continue;
         };
         if given.contains(&flag.name) {
-            return Err(ConfigError::Settings(format!(
+            return Err(format!(
                 "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
                  environment variable or disable flag)): {variable}"
-            )));
+            ));
         }
         // An empty variable counts as not set, as in etcd.
         if text.is_empty() {
             continue;
         }
-        check(flag, text).map_err(|reason| {
-            ConfigError::Settings(format!("invalid value {} for {variable}: {reason}", quoted(text)))
-        })?;
+        check(flag, text).map_err(|reason| format!("invalid value {} for {variable}: {reason}", quoted(text)))?;
         notes.push(Note::information("recognized and used environment variable", variable.clone()));
         values.insert(flag.name, settled(flag, text.clone()));
     }
@@ -225,7 +231,7 @@ fn offset_ports(values: &mut Values) -> Result<(), String> {
 }
 
 /// Takes out what has no effect, with a note, and refuses what must not be ignored.
-fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(), ConfigError> {
+fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(), String> {
     for flag in FLAGS {
         let Some(text) = values.get(flag.name) else { continue };
         let is_default =
@@ -233,10 +239,10 @@ fn drop_without_effect(values: &mut Values, notes: &mut Vec<Note>) -> Result<(),
         match flag.support {
             Support::Served => continue,
             Support::Refused if !is_default => {
-                return Err(ConfigError::Settings(format!(
+                return Err(format!(
                     "--{} is not served by this release of Quorate, and ignoring it would be dangerous: leave it out",
                     flag.name
-                )));
+                ));
             }
             Support::WithoutEffect if !is_default => {
                 notes.push(Note::information("accepted for etcd's sake, without effect", format!("--{}", flag.name)));
