@@ -143,9 +143,6 @@ fn log_settings(config: &Config) {
         }
     }
     let milliseconds = |count| duration_text(Duration::from_millis(count));
-    let member =
-        |(name, urls): (&String, &Vec<String>)| urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>();
-    let members: Vec<String> = config.initial_cluster.iter().flat_map(member).collect();
     let state = match config.initial_cluster_state {
         InitialClusterState::New => "new",
         InitialClusterState::Existing => "existing",
@@ -171,7 +168,7 @@ fn log_settings(config: &Config) {
         "advertise-client-urls" = config.advertise_client_urls.join(","),
         "listen-client-urls" = urls(&config.listen_client_urls),
         "listen-client-http-urls" = urls(&config.listen_client_http_urls),
-        "initial-cluster" = members.join(","),
+        "initial-cluster" = config.initial_cluster_text(),
         "initial-cluster-state" = state,
         "initial-cluster-token" = config.initial_cluster_token.as_str(),
         "v2-deprecation" = "write-only",

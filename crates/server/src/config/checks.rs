@@ -296,10 +296,9 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
     check_hosts("initial-advertise-peer-urls", "must be \"host:port\"", &initial_advertise_peer_urls)?;
     let expected = "must be in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\"";
     check_hosts("advertise-client-urls", expected, &advertise_client_urls)?;
-    let initial_cluster_text = if given.is_given("initial-cluster") {
-        given.text("initial-cluster").to_owned()
-    } else {
-        initial_advertise_peer_urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+    let initial_cluster_text = match given.is_given("initial-cluster") {
+        true => given.text("initial-cluster").to_owned(),
+        false => member_text(&name, &initial_advertise_peer_urls),
     };
     if given.text("discovery-fallback") == "proxy" {
         return Err("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned());
@@ -433,16 +432,23 @@ pub(crate) fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>,
     Ok(members)
 }
 
+/// One member as [`parse_cluster`] reads it: `a=http://x:1,a=http://x:2`.
+pub(crate) fn member_text<'a>(name: &str, urls: impl IntoIterator<Item = &'a String>) -> String {
+    urls.into_iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+}
+
 impl Config {
+    /// The first members in the form of `--initial-cluster`.
+    pub(crate) fn initial_cluster_text(&self) -> String {
+        self.initial_cluster.iter().map(|(name, urls)| member_text(name, urls)).collect::<Vec<_>>().join(",")
+    }
+
     /// What a member without data must fulfil to help make a new cluster; etcd's words.
     pub fn verify_bootstrap(&self) -> Result<(), String> {
         if self.initial_cluster.is_empty() {
             return Err("initial cluster unset and no discovery URL found".to_owned());
         }
-        let Some(own) = self.initial_cluster.get(&self.name) else {
-            return Err(format!("couldn't find local name {:?} in the initial cluster configuration", self.name));
-        };
-        let named = |urls: Vec<&String>| urls.iter().map(|url| format!("{}={url}", self.name)).collect::<Vec<_>>();
+        let own = self.own_initial_urls()?;
         let advertised = &self.initial_advertise_peer_urls;
         if urls::are_equal(own, advertised) {
             return self.verify_distinct_urls();
@@ -451,7 +457,7 @@ impl Config {
         if !missing.is_empty() {
             return Err(format!(
                 "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
-                named(missing).join(","),
+                member_text(&self.name, missing),
                 advertised.join(",")
             ));
         }
@@ -460,7 +466,7 @@ impl Config {
             return Err(format!(
                 "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
                 missing.iter().map(|url| url.as_str()).collect::<Vec<_>>().join(","),
-                named(own.iter().collect()).join(",")
+                member_text(&self.name, own)
             ));
         }
         self.verify_distinct_urls()
@@ -468,21 +474,19 @@ impl Config {
 
     /// What a member without data must fulfil to join a running cluster; etcd's words.
     pub fn verify_join(&self) -> Result<(), String> {
-        if !self.initial_cluster.contains_key(&self.name) {
-            return Err(format!("couldn't find local name {:?} in the initial cluster configuration", self.name));
-        }
+        self.own_initial_urls()?;
         self.verify_distinct_urls()
+    }
+
+    fn own_initial_urls(&self) -> Result<&Vec<String>, String> {
+        let own = self.initial_cluster.get(&self.name);
+        own.ok_or_else(|| format!("couldn't find local name {:?} in the initial cluster configuration", self.name))
     }
 
     fn verify_distinct_urls(&self) -> Result<(), String> {
         let mut seen = std::collections::BTreeSet::new();
         if !self.initial_cluster.values().flatten().all(|url| seen.insert(url)) {
-            let pairs: Vec<String> = self
-                .initial_cluster
-                .iter()
-                .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")))
-                .collect();
-            return Err(format!("initial cluster {} has duplicate url", pairs.join(",")));
+            return Err(format!("initial cluster {} has duplicate url", self.initial_cluster_text()));
         }
         Ok(())
     }

@@ -18,8 +18,8 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checks::parse_cluster;
 pub use checks::{Config, Finding, InitialClusterState, Note};
+pub(crate) use checks::{member_text, parse_cluster};
 pub use discovery::{Password, RegistrySettings};
 pub use help::{expectation_text, flags_text, usage_text};
 pub use integrity::IntegritySettings;

@@ -6,7 +6,7 @@ mod dns;
 mod registry;
 mod service;
 
-use crate::config::{Config, Finding, parse_cluster};
+use crate::config::{Config, Finding, member_text, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_folder::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
@@ -63,8 +63,7 @@ fn settled(members: Vec<String>, size: usize) -> anyhow::Result<BTreeMap<String,
 fn own_entry(config: &Config, token: &str) -> (String, String) {
     let mut urls = config.initial_advertise_peer_urls.clone();
     urls.sort();
-    let value = urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",");
-    (format!("{:x}", member_id(&urls, token)), value)
+    (format!("{:x}", member_id(&urls, token)), member_text(&config.name, &urls))
 }
 
 /// Pauses between tries, each longer than the last.
