@@ -10,7 +10,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::downgrade::MinorVersion;
 use quorate_text::urls::{Address, parse as parse_url};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -219,7 +219,7 @@ fn parse_member(value: &serde_json::Value) -> Option<Member> {
 
 /// Holds `--initial-cluster` against the cluster's members; answers the own id.
 async fn match_members(config: &Config, cluster: &Cluster) -> anyhow::Result<u64> {
-    let listed: BTreeMap<&String, &Vec<String>> = config.initial_cluster.iter().collect();
+    let listed = &config.initial_cluster;
     let describe = || {
         let known = cluster.members.iter().map(|member| {
             let name = if member.name.is_empty() { "(not started)" } else { &member.name };
@@ -242,14 +242,14 @@ async fn match_members(config: &Config, cluster: &Cluster) -> anyhow::Result<u64
     let mut own_id = 0;
     for member in &cluster.members {
         let mut found = None;
-        for (name, urls) in &listed {
+        for (name, urls) in listed {
             if same_urls(&member.peer_ur_ls, urls).await {
                 found = Some(name);
                 break;
             }
         }
         match found {
-            Some(name) if **name == config.name => own_id = member.id,
+            Some(name) if *name == config.name => own_id = member.id,
             Some(_) => {}
             None => bail!(
                 "error validating peerURLs: PeerURLs: no match found for existing member ({:x}, [{}]): {}",

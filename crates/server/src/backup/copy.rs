@@ -1,11 +1,12 @@
 //! Copies of the whole store, and the removal of what is too old: long work beside the uploading of the log.
 
-use super::{Parts, spawn_behind};
+use super::Parts;
 use quorate_backup::base;
 use quorate_backup::names::{BaseName, Name, folder};
 use quorate_backup::piece::Press;
 use quorate_backup::ship::prune;
 use quorate_depot::{Purpose, open};
+use quorate_net::thread::work_behind;
 use quorate_proto::quoratepb::BackupOrder;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -73,7 +74,7 @@ impl Copying {
         }
         let (parts, runtime, order) = (parts.clone(), runtime.clone(), order.clone());
         let work = move || tend(&parts, &runtime, &order, wants_base);
-        match spawn_behind("backup-copy", work) {
+        match work_behind("backup-copy", work) {
             Ok(under_way) => self.under_way = Some(under_way),
             Err(_) => self.not_before = Some(now + RETRY_PAUSE),
         }

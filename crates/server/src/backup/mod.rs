@@ -16,7 +16,7 @@ use quorate_member::beat;
 use quorate_member::peer::Transport;
 use quorate_member::tasks::queue::Sender;
 use quorate_member::threads::disk::DiskTask;
-use quorate_net::thread;
+use quorate_net::thread::work_behind;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use upload::Uploading;
+use tokio::sync::oneshot;
 
 /// How often the state of the backup is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,7 +107,7 @@ pub(crate) fn wanted_log(view: &BackupView, hold_bytes: u64, free_bytes: u64) ->
 /// Sees to the backup for as long as the member runs.
 pub(crate) async fn run(mut parts: Parts, free_bytes: fn(&std::path::Path) -> u64) {
     let mut held = (0, 0);
-    let mut uploading: Option<Uploading> = None;
+    let mut uploading: Option<oneshot::Receiver<()>> = None;
     loop {
         beat::next(LOOK_INTERVAL).await;
         let view = parts.backend.reader().backup();
@@ -122,15 +122,14 @@ pub(crate) async fn run(mut parts: Parts, free_bytes: fn(&std::path::Path) -> u6
             continue;
         }
         let is_running = parts.backend.reader().backup().running().is_some() && !parts.begins_anew;
-        if is_running && uploading.as_ref().is_none_or(Uploading::is_over) {
+        // The thread comes to its end when there is nothing to upload any more.
+        if is_running && uploading.as_ref().is_none_or(|end| end.is_terminated() || !end.is_empty()) {
             let (parts, runtime) = (parts.clone(), Handle::current());
-            uploading = match Uploading::start(parts, runtime) {
-                Ok(uploading) => Some(uploading),
-                Err(error) => {
-                    tracing::warn!(error = error.to_string(), "cannot start the thread for the backup");
-                    None
-                }
-            };
+            uploading = work_behind("backup", move || upload::run(&parts, &runtime))
+                .inspect_err(|error| {
+                    tracing::warn!(error = error.to_string(), "cannot start the thread for the backup")
+                })
+                .ok();
         }
     }
 }
@@ -150,12 +149,4 @@ async fn follow_settings(parts: &mut Parts) -> bool {
     let is_ordered = parts.propose(order).await;
     parts.begins_anew &= !is_ordered;
     is_ordered
-}
-
-/// Work that gives way to callers, on a thread of its own.
-fn spawn_behind<T: Send + 'static>(
-    name: &str,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> std::io::Result<tokio::sync::oneshot::Receiver<T>> {
-    thread::work_behind(name, work)
 }

@@ -1,7 +1,7 @@
 //! The thread that uploads, while this member is the one, and watches the one that is otherwise.
 
+use super::Parts;
 use super::copy::{Copied, Copying};
-use super::{Parts, spawn_behind};
 use bytes::Bytes;
 use quorate_backup::depot::{Depot, DepotError, Listed, Part, Upload};
 use quorate_backup::ship::{Now, Shipper, Turn};
@@ -9,29 +9,13 @@ use quorate_depot::{Purpose, open};
 use quorate_proto::quoratepb::BackupMark;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::io;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
 
 /// Between two turns.
 const TURN_INTERVAL: Duration = Duration::from_millis(250);
 /// While the log or the store cannot be read.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
-
-/// The thread, as its starter sees it.
-pub(super) struct Uploading(oneshot::Receiver<()>);
-
-impl Uploading {
-    pub(super) fn start(parts: Parts, runtime: Handle) -> io::Result<Self> {
-        spawn_behind("backup", move || run(&parts, &runtime)).map(Self)
-    }
-
-    /// Whether it came to its end: there was nothing to upload any more.
-    pub(super) fn is_over(&self) -> bool {
-        self.0.is_terminated() || !self.0.is_empty()
-    }
-}
 
 /// Stands for a place that cannot be opened: whoever wants to write there hears why.
 struct Closed(DepotError);
@@ -66,7 +50,8 @@ fn depot_of(url: &str) -> (Box<dyn Depot>, bool) {
     }
 }
 
-fn run(parts: &Parts, runtime: &Handle) {
+/// Uploads until there is no backup any more.
+pub(super) fn run(parts: &Parts, runtime: &Handle) {
     let begun = Instant::now();
     let own_id = parts.backend.identity().member_id;
     let mut shipper = Shipper::new(own_id, parts.log_reader(), parts.key.clone(), StdRng::from_os_rng());

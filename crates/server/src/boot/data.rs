@@ -4,7 +4,7 @@ use super::room::make_room;
 use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
 use crate::join;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, Error, bail, ensure};
 use quorate_folder::disk::{Durability, RealDisk};
 use quorate_folder::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_folder::lock::lock_folder_while;
@@ -60,12 +60,9 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     folders.ensure_usable()?;
     let is_new = !folders.has_log() && !folders.has_store();
     if is_new && matches!(config.finding, Finding::Listed) {
-        let verified = match config.initial_cluster_state {
-            InitialClusterState::New => config.verify_bootstrap(),
-            InitialClusterState::Existing => config.verify_join(),
-        };
-        if let Err(reason) = verified {
-            bail!(reason);
+        match config.initial_cluster_state {
+            InitialClusterState::New => config.verify_bootstrap().map_err(Error::msg)?,
+            InitialClusterState::Existing => config.verify_join().map_err(Error::msg)?,
         }
     }
     Ok(())
@@ -73,11 +70,7 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
 
 /// Creates the folders and keeps every other process out of them while the answer lives.
 pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Vec<File>> {
-    let mut locks = vec![lock(config, &config.data_dir.join("member"))?];
-    if let Some(folder) = &config.wal_dir {
-        locks.push(lock(config, folder)?);
-    }
-    Ok(locks)
+    [folders(config).member()].iter().chain(&config.wal_dir).map(|folder| lock(config, folder)).collect()
 }
 
 /// Waits as etcd does until another process lets go of a folder: an old container may outlive the beginning of the new one.
@@ -115,8 +108,8 @@ pub(super) fn open_data(
     runtime: &Runtime,
     dialer: &TlsDialer,
 ) -> anyhow::Result<Data> {
-    let member_folder = config.data_dir.join("member");
     let folders = folders(config);
+    let member_folder = folders.member();
     let (wal_root, wal_name) = folders.wal_parts();
     let member_disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&member_folder, durability(config)));
     let wal_disk: Arc<dyn Disk> =
@@ -218,9 +211,7 @@ pub(super) fn tell_defragmentation(threshold_megabytes: u64, stats: &StoreStats)
 
 /// A new cluster of the members that the settings name.
 fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    if let Err(reason) = config.verify_bootstrap() {
-        bail!(reason);
-    }
+    config.verify_bootstrap().map_err(Error::msg)?;
     let members: Vec<Member> = config
         .initial_cluster
         .iter()
@@ -259,7 +250,7 @@ fn force_new_cluster(
     identity: wal::Identity,
 ) -> anyhow::Result<()> {
     let forced = quorate_node::force_new_cluster(identity.member_id, recovered, &store_point(store));
-    match forced.map_err(|reason| anyhow::anyhow!(reason))? {
+    match forced.map_err(Error::msg)? {
         None => tracing::info!("--force-new-cluster: this member is alone already"),
         Some(persist) => {
             wal.append(&[persist])?;
