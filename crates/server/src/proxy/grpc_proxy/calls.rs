@@ -5,7 +5,7 @@
 
 use super::cache::Range;
 use super::namespace::Namespace;
-use super::{Proxy, leases, watch};
+use super::{Proxy, leases, listing, watch};
 use crate::api::{Reply, Stopping};
 use bytes::Bytes;
 use futures::stream;
@@ -85,7 +85,7 @@ fn forwarded(mut headers: HeaderMap) -> HeaderMap {
 async fn unary(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
     match method {
         Method::MemberList if !proxy.settings.listing.advertised.is_empty() => {
-            let list = proxy.settings.listing.members(proxy, &metadata).await;
+            let list = listing::members(proxy, &metadata).await;
             Ok(Reply::Message(framed_bytes(&list.encode_to_vec())))
         }
         Method::Range => range(proxy, metadata, message).await,

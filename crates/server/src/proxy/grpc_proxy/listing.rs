@@ -39,104 +39,102 @@ fn hostname() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-impl Listing {
-    /// What clients are told of the members: the proxies that serve them.
-    pub(super) async fn members(&self, proxy: &Arc<Proxy>, metadata: &HeaderMap) -> MemberListResponse {
-        let mut answer = MemberListResponse::default();
-        if !self.prefix.is_empty() {
-            // As the caller, whom the cluster knows; whoever may not look is told of this proxy alone.
-            if let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, self.registered(proxy, metadata)).await {
-                answer.header = found.header;
-                answer.members = found.kvs.iter().filter_map(|kv| read_entry(&kv.value)).collect();
-            }
+/// What clients are told of the members: the proxies that serve them.
+pub(super) async fn members(proxy: &Proxy, metadata: &HeaderMap) -> MemberListResponse {
+    let Listing { advertised, prefix, .. } = &proxy.settings.listing;
+    let mut answer = MemberListResponse::default();
+    if !prefix.is_empty() {
+        // As the caller, whom the cluster knows; whoever may not look is told of this proxy alone.
+        if let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, registered(proxy, metadata)).await {
+            answer.header = found.header;
+            answer.members = found.kvs.iter().filter_map(|kv| read_entry(&kv.value)).collect();
         }
-        if answer.members.is_empty() {
-            let client_ur_ls = vec![self.advertised.clone()];
-            answer.members.push(Member { name: hostname(), client_ur_ls, ..Member::default() });
-        }
-        answer
     }
+    if answer.members.is_empty() {
+        let client_ur_ls = vec![advertised.clone()];
+        answer.members.push(Member { name: hostname(), client_ur_ls, ..Member::default() });
+    }
+    answer
+}
 
-    async fn registered(&self, proxy: &Arc<Proxy>, metadata: &HeaderMap) -> Result<RangeResponse, Status> {
-        let request = RangeRequest {
-            key: format!("{}/", self.prefix).into(),
-            range_end: format!("{}0", self.prefix).into(),
-            ..RangeRequest::default()
+async fn registered(proxy: &Proxy, metadata: &HeaderMap) -> Result<RangeResponse, Status> {
+    let prefix = &proxy.settings.listing.prefix;
+    let request = RangeRequest {
+        key: format!("{prefix}/").into(),
+        range_end: format!("{prefix}0").into(),
+        ..RangeRequest::default()
+    };
+    call(proxy, Method::Range, metadata, &request).await
+}
+
+/// Keeps this proxy registered until it is dropped.
+pub(super) async fn keep_registered(proxy: Arc<Proxy>) {
+    let Listing { advertised, ttl_seconds, .. } = &proxy.settings.listing;
+    loop {
+        match register(&proxy).await {
+            Ok(lease) => {
+                tracing::info!(addr = advertised.as_str(), "lease-ttl" = ttl_seconds, "registered session with lease");
+                renew(&proxy, lease).await;
+                tracing::warn!("session expired; possible network partition or server restart");
+            }
+            Err(status) => tracing::warn!(error = &*status.message, "failed to create a session"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn register(proxy: &Proxy) -> Result<i64, Status> {
+    let Listing { advertised, prefix, ttl_seconds } = &proxy.settings.listing;
+    let anonymous = HeaderMap::new();
+    let grant = LeaseGrantRequest { ttl: *ttl_seconds, ..LeaseGrantRequest::default() };
+    let granted: LeaseGrantResponse = call(proxy, Method::LeaseGrant, &anonymous, &grant).await?;
+    let put = PutRequest {
+        key: format!("{prefix}/{advertised}").into(),
+        value: entry(advertised, &hostname()).into(),
+        lease: granted.id,
+        ..PutRequest::default()
+    };
+    let _: quorate_proto::etcdserverpb::PutResponse = call(proxy, Method::Put, &anonymous, &put).await?;
+    *proxy.registration.lock() = Some(granted.id);
+    Ok(granted.id)
+}
+
+/// Returns when the lease is gone, or cannot be renewed in time.
+async fn renew(proxy: &Proxy, lease: i64) {
+    let lifetime = Duration::from_secs(proxy.settings.listing.ttl_seconds.unsigned_abs());
+    let mut renewed = tokio::time::Instant::now();
+    while renewed.elapsed() < lifetime {
+        tokio::time::sleep(lifetime / 3).await;
+        let request = framed(&LeaseKeepAliveRequest { id: lease });
+        let asking = async {
+            let repeat = Repeat::Harmless(request.clone());
+            let answer =
+                proxy.remote.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
+            let answer = answer.messages(proxy.settings.answer_bytes_max).next().await?;
+            let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
+            Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))
         };
-        call(proxy, Method::Range, metadata, &request).await
-    }
-
-    /// Keeps this proxy registered until it is dropped.
-    pub(super) async fn keep_registered(&self, proxy: Arc<Proxy>) {
-        loop {
-            match self.register(&proxy).await {
-                Ok(lease) => {
-                    tracing::info!(
-                        addr = self.advertised.as_str(),
-                        "lease-ttl" = self.ttl_seconds,
-                        "registered session with lease"
-                    );
-                    self.renew(&proxy, lease).await;
-                    tracing::warn!("session expired; possible network partition or server restart");
-                }
-                Err(status) => tracing::warn!(error = &*status.message, "failed to create a session"),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
+        match tokio::time::timeout(PATIENCE, asking).await {
+            Ok(Ok(0)) => return,
+            Ok(Ok(_)) => renewed = tokio::time::Instant::now(),
+            Ok(Err(_)) | Err(_) => {}
         }
     }
+}
 
-    async fn register(&self, proxy: &Arc<Proxy>) -> Result<i64, Status> {
-        let anonymous = HeaderMap::new();
-        let grant = LeaseGrantRequest { ttl: self.ttl_seconds, ..LeaseGrantRequest::default() };
-        let granted: LeaseGrantResponse = call(proxy, Method::LeaseGrant, &anonymous, &grant).await?;
-        let put = PutRequest {
-            key: format!("{}/{}", self.prefix, self.advertised).into(),
-            value: entry(&self.advertised, &hostname()).into(),
-            lease: granted.id,
-            ..PutRequest::default()
-        };
-        let _: quorate_proto::etcdserverpb::PutResponse = call(proxy, Method::Put, &anonymous, &put).await?;
-        *proxy.registration.lock() = Some(granted.id);
-        Ok(granted.id)
-    }
-
-    /// Returns when the lease is gone, or cannot be renewed in time.
-    async fn renew(&self, proxy: &Proxy, lease: i64) {
-        let lifetime = Duration::from_secs(self.ttl_seconds.unsigned_abs());
-        let mut renewed = tokio::time::Instant::now();
-        while renewed.elapsed() < lifetime {
-            tokio::time::sleep(lifetime / 3).await;
-            let request = framed(&LeaseKeepAliveRequest { id: lease });
-            let asking = async {
-                let repeat = Repeat::Harmless(request.clone());
-                let answer =
-                    proxy.remote.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
-                let answer = answer.messages(proxy.settings.answer_bytes_max).next().await?;
-                let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
-                Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))
-            };
-            match tokio::time::timeout(PATIENCE, asking).await {
-                Ok(Ok(0)) => return,
-                Ok(Ok(_)) => renewed = tokio::time::Instant::now(),
-                Ok(Err(_)) | Err(_) => {}
-            }
-        }
-    }
-
-    /// Takes this proxy from the list at once.
-    pub(super) async fn leave(&self, proxy: &Arc<Proxy>) {
-        let Some(id) = proxy.registration.lock().take() else { return };
-        let (anonymous, revoke) = (HeaderMap::new(), LeaseRevokeRequest { id });
-        let leaving = call::<_, LeaseRevokeResponse>(proxy, Method::LeaseRevoke, &anonymous, &revoke);
-        if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(1), leaving).await {
-            tracing::warn!(error = &*status.message, "this proxy stays registered until its lease ends");
-        }
+/// Takes this proxy from the list at once.
+pub(super) async fn leave(proxy: &Proxy) {
+    let Some(id) = proxy.registration.lock().take() else { return };
+    let (anonymous, revoke) = (HeaderMap::new(), LeaseRevokeRequest { id });
+    let leaving = call::<_, LeaseRevokeResponse>(proxy, Method::LeaseRevoke, &anonymous, &revoke);
+    if let Ok(Err(status)) = tokio::time::timeout(Duration::from_secs(1), leaving).await {
+        tracing::warn!(error = &*status.message, "this proxy stays registered until its lease ends");
     }
 }
 
 /// A call in the clients' view: with `--namespace`, in it.
 async fn call<Q: Message, A: Message + Default>(
-    proxy: &Arc<Proxy>,
+    proxy: &Proxy,
     method: Method,
     metadata: &HeaderMap,
     request: &Q,

@@ -162,8 +162,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     }
     accepting(listener, false);
     if !settings.listing.prefix.is_empty() {
-        let proxy = proxy.clone();
-        tokio::spawn(async move { proxy.settings.listing.keep_registered(proxy.clone()).await });
+        tokio::spawn(listing::keep_registered(proxy.clone()));
     }
     if let Some(interval) = settings.sync_interval {
         tokio::spawn(follow_members(proxy.clone(), interval));
@@ -173,7 +172,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     let signal = signals.next().await;
     tracing::info!(signal, "stop listening gRPC proxy client requests");
     // Clients are told where else to go before they lose this one.
-    settings.listing.leave(&proxy).await;
+    listing::leave(&proxy).await;
     // Nobody listens if no connection is open.
     let _ = stop.send(true);
     tokio::time::sleep(FAREWELL).await;
