@@ -18,6 +18,8 @@ use tokio::runtime::Runtime;
 /// Pause before a service that could not be asked is asked again; it doubles up to the other.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// How long one question for the next member is left open.
+const WAIT_PATIENCE: Duration = Duration::from_secs(30);
 /// Members at the most.
 const SIZE_MAX: usize = 1_000;
 
@@ -48,6 +50,20 @@ pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow:
         }
     }
     Ok(Cow::Owned(found))
+}
+
+/// The members that are registered at a service.
+struct Registered<Position> {
+    size: usize,
+    /// By creation.
+    members: Vec<String>,
+    /// The revision, or the v2 tree's index, behind which the next member comes.
+    position: Position,
+}
+
+/// The number of members that a service's `_config/size` holds.
+fn parse_size(text: &str) -> Option<usize> {
+    text.parse().ok().filter(|size| (1..=SIZE_MAX).contains(size))
 }
 
 /// The cluster that the first `size` of the registered members make, each an entry `NAME=URL,NAME=URL`.

@@ -3,7 +3,7 @@
 //! Owns the protocol, which is that of etcd's members: `_config/size` below the token's place says how many there are;
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
-use super::{Pauses, SIZE_MAX, own_entry, settled};
+use super::{Pauses, Registered, SIZE_MAX, WAIT_PATIENCE, own_entry, parse_size, settled};
 use crate::config::{Config, RegistrySettings};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -22,13 +22,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::time::timeout;
 
 /// Where etcd's members look.
 const REGISTRY: &str = "/_etcd/registry";
-/// How long one question for the next member is left open.
-const WAIT_PATIENCE: Duration = Duration::from_secs(30);
 /// Bytes of the list of members at the most.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
@@ -53,14 +50,6 @@ pub(super) async fn join(
     registry.join(config).await.map_err(|reason| anyhow!("failed to join discovery cluster ({reason:#})"))
 }
 
-/// The members that are registered.
-struct Registered {
-    size: usize,
-    /// By creation.
-    members: Vec<String>,
-    revision: i64,
-}
-
 struct Registry<'a> {
     remote: Remote,
     settings: &'a RegistrySettings,
@@ -81,7 +70,7 @@ impl Registry<'_> {
         let _: PutResponse = self.ask(Method::Put, &put).await?;
         tracing::info!("memberKey" = own_key, "memberInfo" = own, "register member itself successfully");
         loop {
-            let Registered { size, members, revision } = self.check(&own_key).await?;
+            let Registered { size, members, position } = self.check(&own_key).await?;
             if members.len() >= size {
                 return settled(members, size);
             }
@@ -90,7 +79,7 @@ impl Registry<'_> {
                 "found-peers" = members.len() as u64,
                 "waiting for peers from discovery service"
             );
-            self.wait_for_change(revision).await;
+            self.wait_for_change(position).await;
         }
     }
 
@@ -127,15 +116,14 @@ impl Registry<'_> {
     }
 
     /// Who is registered; an error when all places are taken by others.
-    async fn check(&self, own_key: &str) -> anyhow::Result<Registered> {
+    async fn check(&self, own_key: &str) -> anyhow::Result<Registered<i64>> {
         let size_key = format!("{}/_config/size", self.place);
         let request = RangeRequest { key: size_key.clone().into(), ..RangeRequest::default() };
         let answer: RangeResponse = self.ask(Method::Range, &request).await?;
         let size = answer.kvs.first().with_context(|| {
             format!("discovery: size key not found: put the number of members at {size_key} of the discovery service")
         })?;
-        let size = std::str::from_utf8(&size.value).ok().and_then(|text| text.parse::<usize>().ok());
-        let size = size.filter(|size| (1..=SIZE_MAX).contains(size)).with_context(|| {
+        let size = std::str::from_utf8(&size.value).ok().and_then(parse_size).with_context(|| {
             format!("discovery: size key is bad: {size_key} must hold a number from 1 to {SIZE_MAX}")
         })?;
         let (key, range_end) = self.members();
@@ -149,7 +137,7 @@ impl Registry<'_> {
             "discovery: cluster is full: {size} others are registered. To join them, add this member with `member add`"
         );
         let members = members.iter().map(|member| String::from_utf8_lossy(&member.value).trim().to_owned()).collect();
-        Ok(Registered { size, members, revision: answer.header.map_or(0, |header| header.revision) })
+        Ok(Registered { size, members, position: answer.header.map_or(0, |header| header.revision) })
     }
 
     /// The range of all members' keys.

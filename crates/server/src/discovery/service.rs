@@ -3,7 +3,7 @@
 //! Owns the protocol: `_config/size` below the URL says how many there are; each puts a key of its id, with its name and
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
-use super::{Pauses, RETRY_PAUSE, SIZE_MAX, own_entry, settled};
+use super::{Pauses, RETRY_PAUSE, Registered, WAIT_PATIENCE, own_entry, parse_size, settled};
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
@@ -18,8 +18,6 @@ use std::time::Duration;
 
 /// How long the service may take to answer.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
-/// How long one question for the next member is left open.
-const WAIT_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Registers this member and waits for the others; all of them by name, each with its sorted peer URLs.
 pub(super) async fn join(
@@ -33,7 +31,7 @@ pub(super) async fn join(
     service.register(&id, &own).await?;
     tracing::info!("discovery-url" = url, "member-id" = id, "registered with the discovery service");
     loop {
-        let Registered { size, members, index } = service.check(&id).await?;
+        let Registered { size, members, position } = service.check(&id).await?;
         if members.len() >= size {
             return settled(members, size);
         }
@@ -42,7 +40,7 @@ pub(super) async fn join(
             "needed-peers" = size as u64,
             "waiting for the other members"
         );
-        service.wait_for_change(index).await;
+        service.wait_for_change(position).await;
     }
 }
 
@@ -70,15 +68,6 @@ fn parse_service(url: &str) -> anyhow::Result<ServiceUrl> {
     Ok(ServiceUrl { address, path: path.trim_end_matches('/').to_owned() })
 }
 
-/// What the service knows.
-struct Registered {
-    size: usize,
-    /// By creation.
-    members: Vec<String>,
-    /// The v2 tree's index.
-    index: u64,
-}
-
 struct Answer {
     /// Whether an earlier try may have been heard.
     is_repeated: bool,
@@ -94,15 +83,14 @@ struct Service<'a> {
 
 impl Service<'_> {
     /// Who is registered; an error when all places are taken by others.
-    async fn check(&self, id: &str) -> anyhow::Result<Registered> {
+    async fn check(&self, id: &str) -> anyhow::Result<Registered<u64>> {
         let config = self.ask(Method::GET, "/_config/size", None).await;
         ensure!(
             config.status != StatusCode::NOT_FOUND,
             "discovery: size key not found: put the number of members at _config/size"
         );
-        let size = config.body.pointer("/node/value").and_then(Value::as_str).and_then(|text| text.parse().ok());
-        let size: usize =
-            size.filter(|size| (1..=SIZE_MAX).contains(size)).ok_or_else(|| anyhow!("discovery: size key is bad"))?;
+        let size = config.body.pointer("/node/value").and_then(Value::as_str).and_then(parse_size);
+        let size = size.ok_or_else(|| anyhow!("discovery: size key is bad"))?;
         let listing = self.ask(Method::GET, "", None).await;
         let text = |node: &Value, name: &str| node.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
         let nodes = listing.body.pointer("/node/nodes").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -119,7 +107,7 @@ impl Service<'_> {
         let is_among_first = nodes.iter().take(size).any(|(_, key, _)| key == id);
         ensure!(nodes.len() < size || is_among_first, "discovery: cluster is full");
         let members = nodes.into_iter().map(|(_, _, value)| value).collect();
-        Ok(Registered { size, members, index: listing.index })
+        Ok(Registered { size, members, position: listing.index })
     }
 
     async fn register(&self, id: &str, value: &str) -> anyhow::Result<()> {
