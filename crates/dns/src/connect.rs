@@ -21,6 +21,11 @@ pub async fn connect(place: impl ToSocketAddrs) -> io::Result<TcpStream> {
     first_of(alternating(lookup_host(place).await?), TcpStream::connect).await
 }
 
+/// `host:port` as URLs have it, with brackets around an IPv6 address.
+pub fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
 /// The resolver's order, but IPv4 and IPv6 addresses take turns, so that a broken family costs one delay.
 fn alternating(addresses: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
     let mut addresses = addresses.peekable();

@@ -7,7 +7,7 @@ mod configuration;
 mod connect;
 mod proxy;
 
-pub use connect::connect;
+pub use connect::{authority, connect};
 pub use proxy::connect_by_environment;
 
 use configuration::Configuration;

@@ -3,7 +3,7 @@
 //! Not here: who is reached this way (clients' servers are, members of a cluster never), and TLS, which the proxy passes on as it
 //! is. The invariant: a server on this machine is reached without a proxy.
 
-use crate::connect::connect;
+use crate::connect::{authority, connect};
 use http::Uri;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
@@ -44,7 +44,7 @@ fn proxy(value: String) -> Option<Intercept> {
 async fn tunnel(proxy: &Intercept, host: &str, port: u16) -> io::Result<TcpStream> {
     let place = proxy.uri().authority().map(ToString::to_string).unwrap_or_default();
     let failed = |reason: String| io::Error::other(format!("proxy {place}: {reason}"));
-    let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
+    let server = format!("https://{}", authority(host, port));
     let server = Uri::try_from(server).map_err(|error| failed(error.to_string()))?;
     let reach = |proxy: Uri| async move {
         let host = proxy.host().unwrap_or_default().trim_matches(['[', ']']);

@@ -80,11 +80,7 @@ impl Endpoint {
     /// Where a request of this path goes.
     fn uri(&self, path: &str) -> Uri {
         let Address { host, port, .. } = &self.address;
-        let name = match (self.address.is_unix(), host.contains(':')) {
-            (true, _) => "localhost".to_owned(),
-            (_, true) => format!("[{host}]:{port}"),
-            _ => format!("{host}:{port}"),
-        };
+        let name = if self.address.is_unix() { "localhost".to_owned() } else { quorate_dns::authority(host, *port) };
         let authority = Authority::try_from(name).unwrap_or_else(|_| Authority::from_static("localhost"));
         let is_encrypted = self.address.is_encrypted();
         let scheme = if is_encrypted { Scheme::HTTPS } else { Scheme::HTTP };

@@ -99,11 +99,11 @@ fn find_service(
                 continue;
             }
         };
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        let place = quorate_dns::authority(host, port);
         let name = match own.iter().find(|(own, _, _)| *own == address) {
             Some((_, own_scheme, url)) if own_scheme != scheme => {
                 failure = format!(
-                    "bootstrap at {scheme}://{host}:{port} from DNS for {service} has scheme mismatch with expected \
+                    "bootstrap at {scheme}://{place} from DNS for {service} has scheme mismatch with expected \
                      peer {url}"
                 );
                 continue;
@@ -114,7 +114,7 @@ fn find_service(
                 (unnamed - 1).to_string()
             }
         };
-        members.push(format!("{name}={scheme}://{host}:{port}"));
+        members.push(format!("{name}={scheme}://{place}"));
     }
     if members.is_empty() && !failure.is_empty() {
         return Err(failed(failure));

@@ -35,8 +35,7 @@ impl Remote {
     }
 
     fn address(&self) -> String {
-        let Srv { target, port, .. } = &self.record;
-        if target.contains(':') { format!("[{target}]:{port}") } else { format!("{target}:{port}") }
+        quorate_dns::authority(&self.record.target, self.record.port)
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
