@@ -47,7 +47,6 @@ use quorate_member::threads::node::NodeThread;
 use quorate_member::threads::pace::Pace;
 use quorate_member::time_marks;
 use quorate_member::waiting::{COMMANDS_MAX, READS_MAX, Waiting};
-use quorate_net::access::DebugPages;
 use quorate_net::client_threads;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::Traffic;
@@ -108,7 +107,7 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         quorate_net::version::report_next();
     }
     log_settings(&config);
-    if config.operability.profiling_pages {
+    if config.operability.debug_pages.profiling {
         crate::http::profiles::enable();
     }
     ensure_files()?;
@@ -475,10 +474,7 @@ async fn run_member(
         Duration::from_millis(config.election_timeout_ms),
         authenticator,
         PortSettings {
-            debug_pages: DebugPages {
-                profiling: config.operability.profiling_pages,
-                requests: config.operability.request_pages,
-            },
+            debug_pages: config.operability.debug_pages,
             http: config.http.clone(),
             connection: config.connection,
             threads,

@@ -8,6 +8,7 @@ use quorate_member::features::Features;
 use quorate_member::logging::LogRotation;
 use quorate_member::metrics::MetricsDetail;
 use quorate_member::spans::TracingConfig;
+use quorate_net::access::DebugPages;
 use quorate_text::parse_nanoseconds;
 use quorate_text::urls::{self, Address};
 use std::time::Duration;
@@ -32,10 +33,8 @@ pub struct Operability {
     pub metrics: MetricsDetail,
     /// `--listen-metrics-urls`.
     pub listen_metrics_urls: Vec<Address>,
-    /// `--enable-pprof`, which `--log-level=debug` implies.
-    pub profiling_pages: bool,
-    /// `--log-level=debug` serves what etcd shows of requests then.
-    pub request_pages: bool,
+    /// `--enable-pprof`, which `--log-level=debug` implies. That level also serves what etcd shows of requests then.
+    pub debug_pages: DebugPages,
     /// `--enable-log-rotation` and `--log-rotation-config-json`.
     pub log_rotation: Option<LogRotation>,
     /// `--enable-distributed-tracing` and its flags.
@@ -92,8 +91,7 @@ pub(super) fn resolve(given: &Lookup<'_>, notes: &mut Vec<Note>) -> Result<Opera
             _ => MetricsDetail::Basic,
         },
         listen_metrics_urls: given.listening("listen-metrics-urls")?,
-        profiling_pages: given.switch("enable-pprof") || debug,
-        request_pages: debug,
+        debug_pages: DebugPages { profiling: given.switch("enable-pprof") || debug, requests: debug },
         log_rotation,
         tracing: tracing(given)?,
         socket_reuse_port: given.switch("socket-reuse-port"),

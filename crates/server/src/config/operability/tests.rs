@@ -23,7 +23,7 @@ fn without_flags_it_is_watched_as_etcd_is() {
     assert_eq!(given.warning_apply_duration, Duration::from_millis(100));
     assert_eq!(given.warning_unary_request_duration, Duration::from_millis(300));
     assert_eq!((given.metrics, given.log_rotation, given.tracing), (MetricsDetail::Basic, None, None));
-    assert!(given.listen_metrics_urls.is_empty() && !given.profiling_pages && !given.request_pages);
+    assert!(given.listen_metrics_urls.is_empty() && !given.debug_pages.profiling && !given.debug_pages.requests);
     assert_eq!(given.downgrade_check, Duration::from_secs(5));
     assert_eq!((given.snapshot_catchup_entries, given.bootstrap_defrag_megabytes), (5000, 0));
 }
@@ -31,9 +31,9 @@ fn without_flags_it_is_watched_as_etcd_is() {
 #[test]
 fn the_log_level_debug_opens_the_pages_about_the_process() {
     let given = operability(&["--log-level=debug"]);
-    assert!(given.profiling_pages && given.request_pages);
+    assert!(given.debug_pages.profiling && given.debug_pages.requests);
     let given = operability(&["--enable-pprof", "--metrics=extensive"]);
-    assert!(given.profiling_pages && !given.request_pages);
+    assert!(given.debug_pages.profiling && !given.debug_pages.requests);
     assert_eq!(given.metrics, MetricsDetail::Extensive);
 }
 
