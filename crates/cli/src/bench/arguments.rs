@@ -10,7 +10,7 @@ use super::schedule::{Limit, Pace};
 use crate::ctl::client::{TlsFiles, Verification};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const CONNECTIONS_MAX: u64 = 10_000;
@@ -294,8 +294,8 @@ impl AccessArguments {
 }
 
 /// How the clusters of a comparison are started.
-#[derive(Args, Clone, Debug)]
-pub(super) struct StartArguments {
+#[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StartArguments {
     /// One more argument for both server programs; may be repeated
     #[arg(long = "server-argument", value_name = "ARGUMENT", allow_hyphen_values = true)]
     pub(super) server_arguments: Vec<String>,
@@ -308,6 +308,18 @@ pub(super) struct StartArguments {
     /// Leave the data and the logs of the servers where they are
     #[arg(long)]
     pub(super) keep: bool,
+}
+
+impl StartArguments {
+    /// Where the temporary folders go.
+    pub(super) fn folder(&self) -> PathBuf {
+        self.folder.clone().unwrap_or_else(std::env::temp_dir)
+    }
+}
+
+/// The path of a server program, if a file is there.
+pub(super) fn program(path: &Path) -> Result<PathBuf, String> {
+    if path.is_file() { Ok(path.to_owned()) } else { Err(format!("{} is not a file", path.display())) }
 }
 
 /// What each call does.

@@ -1,7 +1,7 @@
 //! Checks of the options: what is taken and what is refused.
 
 use super::*;
-use crate::bench::compare::{Pair, Sides};
+use crate::bench::compare::{Pair, Side};
 
 fn request(line: &str) -> Result<Request, String> {
     request_with(line, &[])
@@ -148,8 +148,8 @@ fn endpoints_are_addresses_without_tls() {
 #[test]
 fn two_running_servers() {
     let plan = plan("compare --a x:1,x:2 --b y:1 --name-b other --rounds 5 range --total 7");
-    let endpoints = Pair { a: vec!["http://x:1".into(), "http://x:2".into()], b: vec!["http://y:1".into()] };
-    assert_eq!(plan.sides, Sides::Running(endpoints));
+    let (a, b) = (vec!["http://x:1".into(), "http://x:2".into()], vec!["http://y:1".into()]);
+    assert_eq!(plan.sides, Pair { a: Side::Running(a), b: Side::Running(b) });
     assert_eq!((plan.rounds, plan.load.limit, &*plan.names.b), (5, Limit::Calls(7), "other"));
     assert_eq!(plan.load.preparation, Preparation::None, "nobody asked to write to servers in use");
     check_refused("compare --a x:1 --b y:1 --members 3 put", "go with --binary-a");
@@ -162,9 +162,10 @@ fn two_programs() {
     let programs = format!("--binary-a {0} --binary-b {0}", this.display());
     let plan_of = |options: &str| plan(&format!("compare {programs} {options}"));
     let plan = plan_of("--members 3 --server-argument --quota-backend-bytes=5 range");
-    let Sides::Started(clusters) = plan.sides else { panic!("programs are started") };
-    assert_eq!((clusters.members, clusters.keep), (3, false));
-    assert_eq!(clusters.server_arguments, ["--quota-backend-bytes=5"]);
+    assert_eq!(plan.sides.a, plan.sides.b);
+    let Side::Started(recipe) = plan.sides.a else { panic!("programs are started") };
+    assert_eq!((recipe.members, recipe.start.keep), (3, false));
+    assert_eq!(recipe.start.server_arguments, ["--quota-backend-bytes=5"]);
     assert_eq!(plan.load.preparation, Preparation::Fill, "a fresh server has nothing to read");
     assert_eq!(plan_of("put").load.preparation, Preparation::None);
     check_refused(&format!("compare {programs} --members 2 put"), "1 or 3 members");

@@ -1,6 +1,6 @@
 //! The options of `quorate bench bulk`.
 
-use crate::bench::arguments::{Load, Preparation, StartArguments, parse_duration, parse_rate, ranged};
+use crate::bench::arguments::{Load, Preparation, StartArguments, parse_duration, parse_rate, program, ranged};
 use crate::bench::payload::Shape;
 use crate::bench::schedule::{Limit, Pace};
 use clap::{Args, ValueEnum};
@@ -98,10 +98,7 @@ pub(crate) struct Plan {
     pub(crate) load: Load,
     pub(crate) before: Duration,
     pub(crate) missed_bytes: u64,
-    pub(crate) server_arguments: Vec<String>,
-    pub(crate) folder: PathBuf,
-    pub(crate) server_cpus: Option<String>,
-    pub(crate) keep: bool,
+    pub(crate) start: StartArguments,
 }
 
 /// Before the user's own arguments: a server near its quota slows writers down, and what a chore costs them could not be told.
@@ -109,10 +106,8 @@ const ROOMY: &str = "--quota-backend-bytes=68719476736";
 
 impl BulkArguments {
     pub(crate) fn checked(&self) -> Result<Plan, String> {
-        let binaries: Vec<PathBuf> = iter::once(&self.binary_a).chain(&self.binary_b).cloned().collect();
-        if let Some(binary) = binaries.iter().find(|binary| !binary.is_file()) {
-            return Err(format!("{} is not a file", binary.display()));
-        }
+        let binaries = iter::once(&self.binary_a).chain(&self.binary_b).map(|path| program(path));
+        let binaries = binaries.collect::<Result<_, _>>()?;
         if self.chore == Chore::CatchUp && self.value_size == 0 {
             return Err("--value-size must not be 0: catch-up counts what was missed by it".to_owned());
         }
@@ -133,6 +128,8 @@ impl BulkArguments {
             threads: 1,
             access: Default::default(),
         };
+        let mut start = self.start.clone();
+        start.server_arguments.insert(0, ROOMY.to_owned());
         Ok(Plan {
             chore: self.chore,
             binaries,
@@ -141,10 +138,7 @@ impl BulkArguments {
             load,
             before: self.before,
             missed_bytes: self.missed_megabytes * 1_000_000,
-            server_arguments: iter::once(ROOMY.to_owned()).chain(self.start.server_arguments.clone()).collect(),
-            folder: self.start.folder.clone().unwrap_or_else(std::env::temp_dir),
-            server_cpus: self.start.server_cpus.clone(),
-            keep: self.start.keep,
+            start,
         })
     }
 }

@@ -54,9 +54,7 @@ fn figure(name: &'static str, unit: &'static str, value: f64) -> Figure {
 /// Does the plan's chore on a fresh cluster of a program.
 pub(super) async fn run(plan: &Plan, binary: &Path, progress: &Progress) -> anyhow::Result<Vec<Figure>> {
     let members = if plan.chore == Chore::CatchUp { 3 } else { 1 };
-    let Plan { server_arguments, folder, server_cpus, keep, .. } = plan;
-    let server_cpus = server_cpus.as_deref();
-    let recipe = Recipe { binary, members, server_arguments, folder, server_cpus, keep: *keep };
+    let recipe = Recipe { binary: binary.to_owned(), members, start: plan.start.clone() };
     let mut stage = Stage::set(plan, recipe, progress.clone()).await?;
     sleep(REST).await;
     let figures = match plan.chore {
@@ -123,10 +121,9 @@ async fn catch_up(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     stage.progress.show_title();
     sleep(REST).await;
     let (leader, own) = (connection(&others[0], plan).await?, stage.endpoints[late].clone());
-    let Stage { cluster, recipe, .. } = stage;
     let started = Instant::now();
     let work = async {
-        cluster.start_again(recipe, late).await?;
+        stage.cluster.start_again(late).await?;
         let own = connection(&own, plan).await?;
         // It has everything once it has applied what another one had applied a moment before.
         while started.elapsed() < CATCH_UP_MAX {
@@ -141,7 +138,7 @@ async fn catch_up(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     let (took, meanwhile) = beside(plan, &others, work).await?;
     // The members rest, but for the puts that go on.
     sleep(REST).await;
-    let (folder, bytes) = (plan.folder.clone(), plan.missed_bytes);
+    let (folder, bytes) = (plan.start.folder(), plan.missed_bytes);
     let file = async { tokio::task::spawn_blocking(move || write_file(&folder, bytes)).await? };
     let (file_took, _) = beside(plan, &others, file).await?;
     Ok(vec![
@@ -225,7 +222,7 @@ async fn restart(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     let key = Payload::new(stage.plan.load.shape.clone()).key(stage.plan.keys - 1);
     stage.cluster.kill(0).await?;
     let started = Instant::now();
-    stage.cluster.start_again(&stage.recipe, 0).await?;
+    stage.cluster.start_again(0).await?;
     let mut client = KvClient::new(stage.connection(0).await?);
     let request = RangeRequest { key, ..RangeRequest::default() };
     let answer = answer_of(stage.plan.load.timeout, client.range(request)).await.context("reading the last key")?;

@@ -32,7 +32,6 @@ const FILLED_BYTES_MAX: u64 = 1 << 20;
 /// The cluster and what is known of it.
 pub(super) struct Stage<'a> {
     pub(super) plan: &'a Plan,
-    pub(super) recipe: Recipe<'a>,
     pub(super) cluster: Cluster,
     pub(super) endpoints: Vec<String>,
     pub(super) progress: Progress,
@@ -64,12 +63,12 @@ impl Puts {
 
 impl<'a> Stage<'a> {
     /// Starts the members and writes every key once.
-    pub(super) async fn set(plan: &'a Plan, recipe: Recipe<'a>, progress: Progress) -> anyhow::Result<Self> {
+    pub(super) async fn set(plan: &'a Plan, recipe: Recipe, progress: Progress) -> anyhow::Result<Self> {
         progress.show_title();
         let cluster = Cluster::start(&recipe).await?;
         let endpoints = cluster.endpoints();
         fill(plan, &endpoints).await.context("writing every key once")?;
-        Ok(Self { plan, recipe, cluster, endpoints, progress })
+        Ok(Self { plan, cluster, endpoints, progress })
     }
 
     /// A connection to one member.

@@ -1,8 +1,9 @@
 //! The options of `quorate bench compare`.
 
-use super::{Clusters, Pair, Plan, Sides};
+use super::cluster::Recipe;
+use super::{Pair, Plan, Side};
 use crate::bench::arguments::{
-    Preparation, StartArguments, V2Call, Work, WorkArguments, checked_work, endpoint_urls, ranged,
+    Preparation, StartArguments, V2Call, Work, WorkArguments, checked_work, endpoint_urls, program, ranged,
 };
 use clap::Args;
 use std::path::PathBuf;
@@ -64,45 +65,32 @@ impl CompareArguments {
         }
         let sides = match (&self.a[..], &self.b[..], &self.binary_a, &self.binary_b) {
             (a @ [_, ..], b @ [_, ..], None, None) => {
-                let of_clusters = self.members.is_some()
-                    || self.start.folder.is_some()
-                    || self.start.keep
-                    || self.start.server_cpus.is_some()
-                    || !self.start.server_arguments.is_empty();
-                if of_clusters {
+                if self.members.is_some() || self.start != StartArguments::default() {
                     return Err(
                         "--members, --folder, --keep, --server-cpus and --server-argument go with --binary-a and \
                          --binary-b"
                             .into(),
                     );
                 }
-                Sides::Running(Pair { a: endpoint_urls(a, &load.access)?, b: endpoint_urls(b, &load.access)? })
+                let running = |endpoints| endpoint_urls(endpoints, &load.access).map(Side::Running);
+                Pair { a: running(a)?, b: running(b)? }
             }
             ([], [], Some(a), Some(b)) => {
-                for binary in [a, b] {
-                    if !binary.is_file() {
-                        return Err(format!("{} is not a file", binary.display()));
-                    }
-                }
                 if matches!(work, Work::Range { .. } | Work::Mixed { .. } | Work::V2(V2Call::Get)) {
                     load.preparation = Preparation::Fill;
                 }
-                Sides::Started(Clusters {
-                    binaries: Pair { a: a.clone(), b: b.clone() },
-                    members: self.members.unwrap_or(1) as usize,
-                    server_arguments: self.start.server_arguments.clone(),
-                    folder: self.start.folder.clone().unwrap_or_else(std::env::temp_dir),
-                    server_cpus: self.start.server_cpus.clone(),
-                    keep: self.start.keep,
-                })
+                let members = self.members.unwrap_or(1) as usize;
+                let started = |binary| Side::Started(Recipe { binary, members, start: self.start.clone() });
+                Pair { a: started(program(a)?), b: started(program(b)?) }
             }
             _ => return Err("give either --a and --b or --binary-a and --binary-b".to_owned()),
         };
-        let names = match &sides {
-            Sides::Running(endpoints) => Pair { a: endpoints.a.join(","), b: endpoints.b.join(",") },
-            Sides::Started(Clusters { binaries, .. }) => Pair { a: file_name(&binaries.a), b: file_name(&binaries.b) },
+        let name = |given: &Option<String>, side: &Side| match (given, side) {
+            (Some(name), _) => name.clone(),
+            (None, Side::Running(endpoints)) => endpoints.join(","),
+            (None, Side::Started(recipe)) => file_name(&recipe.binary),
         };
-        let names = Pair { a: self.name_a.clone().unwrap_or(names.a), b: self.name_b.clone().unwrap_or(names.b) };
+        let names = Pair { a: name(&self.name_a, &sides.a), b: name(&self.name_b, &sides.b) };
         Ok(Plan { sides, names, rounds: self.rounds as usize, work, load })
     }
 }

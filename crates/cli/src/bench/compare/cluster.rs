@@ -4,6 +4,7 @@
 //! killed and its folder is removed, on every way out.
 
 use super::process::{cpu_seconds, disk_bytes, forget_peak_memory, peak_memory_bytes, resident_bytes};
+use crate::bench::arguments::StartArguments;
 use crate::child::terminate;
 use anyhow::{Context, bail};
 use std::fs::File;
@@ -32,22 +33,19 @@ const HEALTH_BYTES_MAX: u64 = 16 << 10;
 const LOG_LINES_SHOWN: usize = 10;
 
 /// What to start.
-#[derive(Clone, Debug)]
-pub(crate) struct Recipe<'a> {
-    pub(crate) binary: &'a Path,
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Recipe {
+    pub(crate) binary: PathBuf,
+    /// 1 or 3.
     pub(crate) members: usize,
-    pub(crate) server_arguments: &'a [String],
-    pub(crate) folder: &'a Path,
-    /// Processors that the members run on, as `taskset` takes them; `None`: all.
-    pub(crate) server_cpus: Option<&'a str>,
-    pub(crate) keep: bool,
+    pub(crate) start: StartArguments,
 }
 
 /// Running members.
 #[derive(Debug)]
 pub(crate) struct Cluster {
+    recipe: Recipe,
     folder: PathBuf,
-    keep: bool,
     ports: Vec<Ports>,
     members: Vec<Member>,
 }
@@ -73,21 +71,21 @@ impl Cluster {
     ///
     /// # Errors
     /// A program that cannot be started, that ends, or that is not healthy in time, with the end of its log.
-    pub(crate) async fn start(recipe: &Recipe<'_>) -> anyhow::Result<Self> {
+    pub(crate) async fn start(recipe: &Recipe) -> anyhow::Result<Self> {
         /// Tells apart the clusters of one process.
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = recipe.folder.join(format!("quorate-bench-{}-{number}", std::process::id()));
+        let folder = recipe.start.folder().join(format!("quorate-bench-{}-{number}", std::process::id()));
         std::fs::create_dir(&folder).with_context(|| format!("creating {}", folder.display()))?;
         let ports = free_ports(recipe.members)?;
-        let mut cluster = Self { folder, keep: recipe.keep, ports, members: Vec::new() };
+        let mut cluster = Self { recipe: recipe.clone(), folder, ports, members: Vec::new() };
         for place in 0..recipe.members {
-            let member = cluster.spawn(recipe, place)?;
+            let member = cluster.spawn(place)?;
             cluster.members.push(member);
         }
         let deadline = Instant::now() + START_DEADLINE;
         for member in &mut cluster.members {
-            member.wait_until_healthy(recipe.binary, deadline).await?;
+            member.wait_until_healthy(&recipe.binary, deadline).await?;
         }
         Ok(cluster)
     }
@@ -98,26 +96,26 @@ impl Cluster {
     }
 
     /// Starts a member that was killed again, and waits until it is healthy.
-    pub(crate) async fn start_again(&mut self, recipe: &Recipe<'_>, place: usize) -> anyhow::Result<()> {
-        let mut member = self.spawn(recipe, place)?;
-        let healthy = member.wait_until_healthy(recipe.binary, Instant::now() + START_AGAIN_DEADLINE).await;
+    pub(crate) async fn start_again(&mut self, place: usize) -> anyhow::Result<()> {
+        let mut member = self.spawn(place)?;
+        let healthy = member.wait_until_healthy(&self.recipe.binary, Instant::now() + START_AGAIN_DEADLINE).await;
         self.members[place] = member;
         healthy
     }
 
-    fn spawn(&self, recipe: &Recipe<'_>, place: usize) -> anyhow::Result<Member> {
-        let ports = &self.ports;
+    fn spawn(&self, place: usize) -> anyhow::Result<Member> {
+        let Self { recipe, ports, .. } = self;
         let data = self.folder.join(member_name(place));
         let log = self.folder.join(format!("{}.log", member_name(place)));
         let log_file = File::create(&log).with_context(|| format!("creating {}", log.display()))?;
         let error_file = log_file.try_clone().context("sharing the log file")?;
-        let mut command = match recipe.server_cpus {
+        let mut command = match &recipe.start.server_cpus {
             Some(cpus) => {
                 let mut command = Command::new("taskset");
-                command.args(["-c", cpus]).arg(recipe.binary);
+                command.args(["-c", cpus]).arg(&recipe.binary);
                 command
             }
-            None => Command::new(recipe.binary),
+            None => Command::new(&recipe.binary),
         };
         let process = command
             .args(member_arguments(recipe, ports, place, &data))
@@ -182,7 +180,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.keep {
+        if self.recipe.start.keep {
             eprintln!("data and logs are in {}", self.folder.display());
             return;
         }
@@ -242,7 +240,7 @@ fn member_name(place: usize) -> String {
 }
 
 /// The command line of one member. A program that is called `quorate` is told to be a server first.
-fn member_arguments(recipe: &Recipe<'_>, ports: &[Ports], place: usize, data: &Path) -> Vec<String> {
+fn member_arguments(recipe: &Recipe, ports: &[Ports], place: usize, data: &Path) -> Vec<String> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let cluster: Vec<String> =
         ports.iter().enumerate().map(|(place, ports)| format!("{}={}", member_name(place), url(ports.peer))).collect();
@@ -257,7 +255,7 @@ fn member_arguments(recipe: &Recipe<'_>, ports: &[Ports], place: usize, data: &P
     ];
     let server = recipe.binary.file_name().is_some_and(|name| name == "quorate").then(|| "server".to_owned());
     let flags = flags.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
-    server.into_iter().chain(flags).chain(recipe.server_arguments.iter().cloned()).collect()
+    server.into_iter().chain(flags).chain(recipe.start.server_arguments.iter().cloned()).collect()
 }
 
 /// Ports that are free at this moment, all different.

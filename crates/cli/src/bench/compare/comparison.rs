@@ -3,7 +3,7 @@
 //! It owns the figures, their medians and ratios. The invariant: a ratio is A's figure over B's of the same round, so
 //! that what slows the machine for a minute slows both; the median of these ratios is what the table gives.
 
-use super::plan::{Pair, Plan, Sides};
+use super::plan::{Pair, Plan};
 use crate::bench::figures::{decimal, median, milliseconds};
 use crate::bench::report::{describe, describe_load, json_of, load_json};
 use crate::bench::run::Measurement;
@@ -157,10 +157,8 @@ impl Comparison {
     }
 
     fn caption(&self) -> String {
-        let members = match &self.plan.sides {
-            Sides::Running(_) => String::new(),
-            Sides::Started(clusters) => format!(", {}", counted(clusters.members as u64, "member")),
-        };
+        let members = self.plan.sides.a.members();
+        let members = members.map_or(String::new(), |members| format!(", {}", counted(members as u64, "member")));
         format!("{}{members}: {}", describe(self.plan.work), describe_load(self.plan.work, &self.plan.load))
     }
 
@@ -199,10 +197,6 @@ pub(crate) fn markdown(comparison: &Comparison) -> String {
 /// For programs: the figures of the table, and every run in full.
 pub(crate) fn json(comparison: &Comparison) -> Value {
     let Comparison { plan, samples } = comparison;
-    let members = match &plan.sides {
-        Sides::Running(_) => Value::Null,
-        Sides::Started(clusters) => json!(clusters.members),
-    };
     let line_json = |line: Line| {
         json!({
             "figure": line.figure.name,
@@ -227,7 +221,7 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
     json!({
         "work": describe(plan.work),
         "load": load_json(&plan.load),
-        "members": members,
+        "members": plan.sides.a.members(),
         "rounds": plan.rounds,
         "names": {"a": plan.names.a, "b": plan.names.b},
         "figures": comparison.lines().into_iter().map(line_json).collect::<Vec<_>>(),

@@ -17,5 +17,5 @@ mod rounds;
 
 pub(crate) use arguments::{CompareArguments, EXAMPLES as COMPARE_EXAMPLES};
 pub(crate) use comparison::{Spread, json, markdown, text};
-pub(crate) use plan::{Clusters, Pair, Plan, Sides};
+pub(crate) use plan::{Pair, Plan, Side};
 pub(crate) use rounds::run;

@@ -4,7 +4,6 @@
 
 use super::cluster::Recipe;
 use crate::bench::arguments::{Load, Work};
-use std::path::{Path, PathBuf};
 
 /// One of each side.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,43 +12,30 @@ pub(crate) struct Pair<T> {
     pub(crate) b: T,
 }
 
-/// Where the servers are.
+/// Where the servers of one side are.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Sides {
+pub(crate) enum Side {
     /// Running already, at these URLs.
-    Running(Pair<Vec<String>>),
+    Running(Vec<String>),
     /// To be started, a fresh cluster for each run.
-    Started(Clusters),
+    Started(Recipe),
 }
 
-/// The clusters to start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Clusters {
-    pub(crate) binaries: Pair<PathBuf>,
-    /// 1 or 3.
-    pub(crate) members: usize,
-    /// Further arguments for both programs.
-    pub(crate) server_arguments: Vec<String>,
-    /// Where the temporary folders go.
-    pub(crate) folder: PathBuf,
-    /// Processors that the members run on; `None`: all.
-    pub(crate) server_cpus: Option<String>,
-    /// Whether the temporary folders stay.
-    pub(crate) keep: bool,
-}
-
-impl Clusters {
-    pub(crate) fn recipe<'a>(&'a self, binary: &'a Path) -> Recipe<'a> {
-        let Self { members, server_arguments, folder, server_cpus, keep, .. } = self;
-        let server_cpus = server_cpus.as_deref();
-        Recipe { binary, members: *members, server_arguments, folder, server_cpus, keep: *keep }
+impl Side {
+    /// The size of the clusters that are started; `None` for running servers.
+    pub(crate) fn members(&self) -> Option<usize> {
+        match self {
+            Self::Running(_) => None,
+            Self::Started(recipe) => Some(recipe.members),
+        }
     }
 }
 
 /// The whole comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
-    pub(crate) sides: Sides,
+    /// Both run already, or both are started alike.
+    pub(crate) sides: Pair<Side>,
     pub(crate) names: Pair<String>,
     /// At least 1.
     pub(crate) rounds: usize,

@@ -5,7 +5,7 @@
 
 use super::cluster::{Cluster, Recipe};
 use super::comparison::{Comparison, Sample, Usage};
-use super::plan::{Pair, Plan, Sides};
+use super::plan::{Pair, Plan, Side};
 use crate::bench::progress::Progress;
 use crate::bench::run::{Measurement, measure, prepare};
 use crate::ctl::interrupted;
@@ -26,26 +26,19 @@ pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Comp
 async fn rounds(plan: &Plan, progress: &Progress) -> anyhow::Result<Comparison> {
     let mut samples = Pair { a: Vec::with_capacity(plan.rounds), b: Vec::with_capacity(plan.rounds) };
     for round in 1..=plan.rounds {
-        let Pair { a, b } = &plan.names;
-        let title = |side: String| progress.titled(&format!("round {round} of {}, {side}", plan.rounds));
-        samples.a.push(sample_a(plan, &title(format!("A: {a}"))).await.with_context(|| format!("A: {a}"))?);
-        samples.b.push(sample_b(plan, &title(format!("B: {b}"))).await.with_context(|| format!("B: {b}"))?);
+        samples.a.push(sample(plan, &plan.sides.a, format!("A: {}", plan.names.a), round, progress).await?);
+        samples.b.push(sample(plan, &plan.sides.b, format!("B: {}", plan.names.b), round, progress).await?);
     }
     Ok(Comparison { plan: plan.clone(), samples })
 }
 
-async fn sample_a(plan: &Plan, progress: &Progress) -> anyhow::Result<Sample> {
-    match &plan.sides {
-        Sides::Running(endpoints) => on_running(plan, &endpoints.a, progress).await,
-        Sides::Started(clusters) => on_started(plan, &clusters.recipe(&clusters.binaries.a), progress).await,
-    }
-}
-
-async fn sample_b(plan: &Plan, progress: &Progress) -> anyhow::Result<Sample> {
-    match &plan.sides {
-        Sides::Running(endpoints) => on_running(plan, &endpoints.b, progress).await,
-        Sides::Started(clusters) => on_started(plan, &clusters.recipe(&clusters.binaries.b), progress).await,
-    }
+async fn sample(plan: &Plan, side: &Side, name: String, round: usize, progress: &Progress) -> anyhow::Result<Sample> {
+    let progress = progress.titled(&format!("round {round} of {}, {name}", plan.rounds));
+    let sample = match side {
+        Side::Running(endpoints) => on_running(plan, endpoints, &progress).await,
+        Side::Started(recipe) => on_started(plan, recipe, &progress).await,
+    };
+    sample.context(name)
 }
 
 async fn on_running(plan: &Plan, endpoints: &[String], progress: &Progress) -> anyhow::Result<Sample> {
@@ -53,7 +46,7 @@ async fn on_running(plan: &Plan, endpoints: &[String], progress: &Progress) -> a
     Ok(Sample { measurement: measured(plan, endpoints, progress).await?, usage: None })
 }
 
-async fn on_started(plan: &Plan, recipe: &Recipe<'_>, progress: &Progress) -> anyhow::Result<Sample> {
+async fn on_started(plan: &Plan, recipe: &Recipe, progress: &Progress) -> anyhow::Result<Sample> {
     progress.show_title();
     let cluster = Cluster::start(recipe).await?;
     let endpoints = cluster.endpoints();

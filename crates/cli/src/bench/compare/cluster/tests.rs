@@ -3,8 +3,10 @@
 use super::*;
 use std::os::unix::fs::PermissionsExt;
 
-fn recipe<'a>(binary: &'a Path, folder: &'a Path, server_arguments: &'a [String]) -> Recipe<'a> {
-    Recipe { binary, members: 3, server_arguments, folder, server_cpus: None, keep: false }
+fn recipe(binary: &Path, folder: &Path, server_arguments: &[String]) -> Recipe {
+    let (server_arguments, folder) = (server_arguments.to_vec(), Some(folder.to_owned()));
+    let start = StartArguments { server_arguments, folder, server_cpus: None, keep: false };
+    Recipe { binary: binary.to_owned(), members: 3, start }
 }
 
 /// A folder of this test, removed when dropped.

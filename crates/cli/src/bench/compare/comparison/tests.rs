@@ -2,11 +2,11 @@
 
 use super::*;
 use crate::bench::arguments::{Load, Preparation, Work};
-use crate::bench::compare::plan::Clusters;
+use crate::bench::compare::cluster::Recipe;
+use crate::bench::compare::plan::Side;
 use crate::bench::payload::Shape;
 use crate::bench::schedule::{Limit, Pace};
 use crate::bench::tally::Series;
-use std::path::PathBuf;
 use std::time::Duration;
 use tonic::Status;
 
@@ -45,16 +45,10 @@ fn sample(elapsed_ms: u64, cpu_seconds: f64) -> Sample {
 }
 
 fn comparison() -> Comparison {
-    let clusters = Clusters {
-        binaries: Pair { a: PathBuf::from("a"), b: PathBuf::from("b") },
-        members: 3,
-        server_arguments: Vec::new(),
-        folder: PathBuf::new(),
-        server_cpus: None,
-        keep: false,
-    };
+    let started = |binary: &str| Side::Started(Recipe { binary: binary.into(), members: 3, start: Default::default() });
+    let sides = Pair { a: started("a"), b: started("b") };
     let names = Pair { a: "quorate".to_owned(), b: "etcd".to_owned() };
-    let plan = Plan { sides: Sides::Started(clusters), names, rounds: 3, work: Work::Put, load: load() };
+    let plan = Plan { sides, names, rounds: 3, work: Work::Put, load: load() };
     let samples = Pair {
         a: vec![sample(100, 0.01), sample(200, 0.02), sample(50, 0.03)],
         b: vec![sample(200, 0.04), sample(200, 0.04), sample(200, 0.04)],
@@ -107,7 +101,7 @@ fn json_has_the_figures_and_the_runs() {
 #[test]
 fn servers_of_others_have_no_usage() {
     let mut comparison = comparison();
-    comparison.plan.sides = Sides::Running(Pair { a: Vec::new(), b: Vec::new() });
+    comparison.plan.sides = Pair { a: Side::Running(Vec::new()), b: Side::Running(Vec::new()) };
     for sample in comparison.samples.a.iter_mut().chain(&mut comparison.samples.b) {
         sample.usage = None;
     }
