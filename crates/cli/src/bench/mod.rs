@@ -10,7 +10,7 @@
 //! - [`payload`]: keys and values
 //! - [`caller`]: one client's calls, [`v2`] over the v2 API through [`exchange`]; [`fan_out`]: watchers of one prefix
 //! - [`run`]: one measured run; [`tally`] and [`histogram`]: what it counts; [`report`]: how that is printed
-//! - [`compare`]: the same work on two servers in turn; [`bulk`]: chores with much data
+//! - [`compare`]: the same work on two servers in turn; [`bulk`]: chores with much data; [`spread`]: their medians and ratios
 
 mod arguments;
 mod bulk;
@@ -27,6 +27,7 @@ mod progress;
 mod report;
 mod run;
 mod schedule;
+mod spread;
 mod table;
 mod tally;
 mod v2;

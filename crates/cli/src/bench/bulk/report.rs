@@ -1,11 +1,11 @@
 //! The rounds of a chore, A B A B …, and how their figures are printed.
 //!
-//! It owns medians and ratios over the rounds. The invariant: a ratio is A's figure over B's of the same round.
+//! It owns the order of the runs. The invariant: every run of a chore gives the same figures in the same order.
 
 use super::arguments::Plan;
 use super::chores::{self, Figure};
-use crate::bench::compare::Spread;
 use crate::bench::progress::Progress;
+use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
 use crate::ctl::interrupted;
 use anyhow::{Context, bail};
@@ -44,42 +44,16 @@ async fn rounds(plan: &Plan, progress: &Progress) -> anyhow::Result<Found> {
     Ok(Found { caption, names, runs })
 }
 
-struct Line {
-    name: String,
-    /// Of each program.
-    spreads: Vec<Option<Spread>>,
-    ratio: Option<Spread>,
-}
-
 impl Found {
     fn lines(&self) -> Vec<Line> {
-        let values = |program: usize, place: usize| self.runs[program].iter().map(move |run| run[place].value);
-        let first = &self.runs[0][0];
-        let line = |(place, figure): (usize, &Figure)| Line {
-            name: format!("{} ({})", figure.name, figure.unit),
-            spreads: (0..self.names.len()).map(|program| Spread::of(values(program, place).map(Some))).collect(),
-            ratio: (self.names.len() == 2)
-                .then(|| values(0, place).zip(values(1, place)).map(|(a, b)| (b != 0.0).then(|| a / b)))
-                .and_then(Spread::of),
-        };
-        first.iter().enumerate().map(line).collect()
+        let runs: Vec<_> = self.runs.iter().map(Vec::as_slice).collect();
+        let figures = runs[0][0].iter().enumerate();
+        figures.map(|(place, figure)| Line::of(figure.name, figure.unit, &runs, |run| Some(run[place].value))).collect()
     }
 
     fn table(&self) -> Table {
-        let rounds = counted(self.runs[0].len() as u64, "round");
-        let mut table = match &self.names[..] {
-            [a, b] => Table::new([&*rounds, &format!("A: {a}"), &format!("B: {b}"), "A / B"]),
-            names => Table::new([&*rounds, &names[0]]),
-        };
-        for line in self.lines() {
-            let mut row = vec![line.name];
-            row.extend(line.spreads.into_iter().map(Spread::text));
-            if self.names.len() == 2 {
-                row.push(Spread::text(line.ratio));
-            }
-            table.push(row);
-        }
-        table
+        let names: Vec<&str> = self.names.iter().map(String::as_str).collect();
+        spread::table(self.runs[0].len(), &names, self.lines())
     }
 }
 

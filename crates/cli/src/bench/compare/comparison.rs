@@ -1,12 +1,12 @@
 //! What a comparison found, and how it is printed.
 //!
-//! It owns the figures, their medians and ratios. The invariant: a ratio is A's figure over B's of the same round, so
-//! that what slows the machine for a minute slows both; the median of these ratios is what the table gives.
+//! It owns which figures are compared, and the words around their table.
 
 use super::plan::{Pair, Plan};
-use crate::bench::figures::{decimal, median, milliseconds};
+use crate::bench::figures::milliseconds;
 use crate::bench::report::{describe, describe_load, json_of, load_json};
 use crate::bench::run::Measurement;
+use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
 use quorate_text::counted;
 use serde_json::{Value, json};
@@ -76,44 +76,6 @@ fn failed(sample: &Sample) -> u64 {
     sample.measurement.parts.iter().map(|part| part.failures.count()).sum()
 }
 
-/// The middle and the ends of the values of all rounds.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Spread {
-    median: f64,
-    low: f64,
-    high: f64,
-}
-
-impl Spread {
-    /// `None` unless every round has a value.
-    pub(crate) fn of(values: impl Iterator<Item = Option<f64>>) -> Option<Self> {
-        let values: Vec<f64> = values.collect::<Option<_>>()?;
-        let low = values.iter().copied().min_by(f64::total_cmp)?;
-        let high = values.iter().copied().max_by(f64::total_cmp)?;
-        Some(Self { median: median(&values)?, low, high })
-    }
-
-    pub(crate) fn text(spread: Option<Self>) -> String {
-        match spread {
-            None => "-".to_owned(),
-            Some(Self { median, low, high }) if low == high => decimal(median),
-            Some(Self { median, low, high }) => format!("{} ({} - {})", decimal(median), decimal(low), decimal(high)),
-        }
-    }
-
-    pub(crate) fn json(spread: Option<Self>) -> Value {
-        spread.map_or(Value::Null, |spread| json!({"median": spread.median, "low": spread.low, "high": spread.high}))
-    }
-}
-
-/// One line of the table.
-struct Line {
-    figure: &'static Figure,
-    a: Option<Spread>,
-    b: Option<Spread>,
-    ratio: Option<Spread>,
-}
-
 impl Comparison {
     /// Whether all runs measured something and no server answered wrongly.
     pub(crate) fn is_sound(&self) -> bool {
@@ -122,38 +84,12 @@ impl Comparison {
     }
 
     fn lines(&self) -> Vec<Line> {
-        let Pair { a, b } = &self.samples;
-        FIGURES
-            .iter()
-            .map(|figure| {
-                let ratio = |(a, b): (&Sample, &Sample)| {
-                    let (a, b) = ((figure.of)(a)?, (figure.of)(b)?);
-                    (b != 0.0).then(|| a / b)
-                };
-                Line {
-                    figure,
-                    a: Spread::of(a.iter().map(figure.of)),
-                    b: Spread::of(b.iter().map(figure.of)),
-                    ratio: Spread::of(a.iter().zip(b).map(ratio)),
-                }
-            })
-            .collect()
+        let runs = [&self.samples.a[..], &self.samples.b[..]];
+        FIGURES.iter().map(|figure| Line::of(figure.name, figure.unit, &runs, figure.of)).collect()
     }
 
     fn table(&self) -> Table {
-        let names = &self.plan.names;
-        let head = [
-            &*counted(self.plan.rounds as u64, "round"),
-            &*format!("A: {}", names.a),
-            &*format!("B: {}", names.b),
-            "A / B",
-        ];
-        let mut table = Table::new(head);
-        for line in self.lines() {
-            let name = format!("{} ({})", line.figure.name, line.figure.unit);
-            table.push(vec![name, Spread::text(line.a), Spread::text(line.b), Spread::text(line.ratio)]);
-        }
-        table
+        spread::table(self.plan.rounds, &[&self.plan.names.a, &self.plan.names.b], self.lines())
     }
 
     fn caption(&self) -> String {
@@ -197,12 +133,12 @@ pub(crate) fn markdown(comparison: &Comparison) -> String {
 /// For programs: the figures of the table, and every run in full.
 pub(crate) fn json(comparison: &Comparison) -> Value {
     let Comparison { plan, samples } = comparison;
-    let line_json = |line: Line| {
+    let line_json = |(figure, line): (&Figure, Line)| {
         json!({
-            "figure": line.figure.name,
-            "unit": line.figure.unit,
-            "a": Spread::json(line.a),
-            "b": Spread::json(line.b),
+            "figure": figure.name,
+            "unit": figure.unit,
+            "a": Spread::json(line.spreads[0]),
+            "b": Spread::json(line.spreads[1]),
             "ratio": Spread::json(line.ratio),
         })
     };
@@ -224,7 +160,7 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
         "members": plan.sides.a.members(),
         "rounds": plan.rounds,
         "names": {"a": plan.names.a, "b": plan.names.b},
-        "figures": comparison.lines().into_iter().map(line_json).collect::<Vec<_>>(),
+        "figures": FIGURES.iter().zip(comparison.lines()).map(line_json).collect::<Vec<_>>(),
         "runs": {
             "a": samples.a.iter().map(run_json).collect::<Vec<_>>(),
             "b": samples.b.iter().map(run_json).collect::<Vec<_>>(),

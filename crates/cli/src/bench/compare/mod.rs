@@ -3,7 +3,7 @@
 //! - [`arguments`]: what a user may write, and [`plan`]: what is compared
 //! - [`cluster`]: fresh members of a server program, and [`process`]: what they use
 //! - [`rounds`]: the runs, A B A B …
-//! - [`comparison`]: medians, ratios and how they are printed
+//! - [`comparison`]: the figures and how they are printed
 //!
 //! The invariant: both sides get the same requests under the same conditions, and no server process or temporary
 //! folder of ours outlives the command (unless the user keeps the folders).
@@ -16,6 +16,6 @@ mod process;
 mod rounds;
 
 pub(crate) use arguments::{CompareArguments, EXAMPLES as COMPARE_EXAMPLES};
-pub(crate) use comparison::{Spread, json, markdown, text};
+pub(crate) use comparison::{json, markdown, text};
 pub(crate) use plan::{Pair, Plan, Side};
 pub(crate) use rounds::run;

@@ -1,0 +1,76 @@
+//! Figures over several rounds, of one server or of two.
+//!
+//! It owns medians, ratios and their table. The invariant: a ratio is A's figure over B's of the same round, so that what
+//! slows the machine for a minute slows both; the median of these ratios is what the table gives.
+
+use super::figures::{decimal, median};
+use super::table::Table;
+use quorate_text::counted;
+use serde_json::{Value, json};
+
+/// The middle and the ends of the values of all rounds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Spread {
+    median: f64,
+    low: f64,
+    high: f64,
+}
+
+impl Spread {
+    /// `None` unless every round has a value.
+    fn of(values: impl Iterator<Item = Option<f64>>) -> Option<Self> {
+        let values: Vec<f64> = values.collect::<Option<_>>()?;
+        let low = values.iter().copied().min_by(f64::total_cmp)?;
+        let high = values.iter().copied().max_by(f64::total_cmp)?;
+        Some(Self { median: median(&values)?, low, high })
+    }
+
+    fn text(spread: Option<Self>) -> String {
+        match spread {
+            None => "-".to_owned(),
+            Some(Self { median, low, high }) if low == high => decimal(median),
+            Some(Self { median, low, high }) => format!("{} ({} - {})", decimal(median), decimal(low), decimal(high)),
+        }
+    }
+
+    pub(crate) fn json(spread: Option<Self>) -> Value {
+        spread.map_or(Value::Null, |spread| json!({"median": spread.median, "low": spread.low, "high": spread.high}))
+    }
+}
+
+/// One line of the table.
+pub(crate) struct Line {
+    /// The figure's name with its unit.
+    pub(crate) name: String,
+    /// Of each server.
+    pub(crate) spreads: Vec<Option<Spread>>,
+    pub(crate) ratio: Option<Spread>,
+}
+
+impl Line {
+    /// `runs` are those of each server, of each round; `value` reads the figure from one run.
+    pub(crate) fn of<Run>(name: &str, unit: &str, runs: &[&[Run]], value: impl Fn(&Run) -> Option<f64>) -> Self {
+        let ratio = |(a, b)| Some(value(a)? / value(b).filter(|b| *b != 0.0)?);
+        let ratio = match runs {
+            [a, b] => Spread::of(a.iter().zip(*b).map(ratio)),
+            _ => None,
+        };
+        let spreads = runs.iter().map(|rounds| Spread::of(rounds.iter().map(&value))).collect();
+        Self { name: format!("{name} ({unit})"), spreads, ratio }
+    }
+}
+
+/// A column for each server and, if there are two, one for their ratio.
+pub(crate) fn table(rounds: usize, names: &[&str], lines: Vec<Line>) -> Table {
+    let rounds = counted(rounds as u64, "round");
+    let mut table = match names {
+        [a, b] => Table::new([&*rounds, &format!("A: {a}"), &format!("B: {b}"), "A / B"]),
+        names => Table::new([&*rounds, names[0]]),
+    };
+    for line in lines {
+        let ratio = (names.len() == 2).then_some(line.ratio);
+        let cells = line.spreads.into_iter().chain(ratio).map(Spread::text);
+        table.push(std::iter::once(line.name).chain(cells).collect());
+    }
+    table
+}
