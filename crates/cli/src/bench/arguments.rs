@@ -406,7 +406,6 @@ pub(crate) struct Request {
     pub(crate) format: Format,
     /// Whether a progress line is wanted where it can be shown.
     pub(crate) progress_wanted: bool,
-    pub(crate) threads: usize,
 }
 
 #[derive(Debug)]
@@ -414,6 +413,15 @@ pub(crate) enum Action {
     Measure { work: Work, load: Load, endpoints: Vec<String> },
     Compare(Plan),
     Bulk(bulk::Plan),
+}
+
+impl Action {
+    /// The load that the generator makes for it.
+    pub(crate) fn load(&self) -> &Load {
+        match self {
+            Self::Measure { load, .. } | Self::Compare(Plan { load, .. }) | Self::Bulk(bulk::Plan { load, .. }) => load,
+        }
+    }
 }
 
 /// The flags that say which server is measured, and how it is spoken to. Those with a value come first.
@@ -445,31 +453,22 @@ pub(crate) fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<Stri
         line = CommandLine::try_parse_from(with_variables(arguments, variable))?;
     }
     let refuse = |reason| CommandLine::command().error(clap::error::ErrorKind::ValueValidation, reason);
-    let (action, threads) = match &line.action {
+    let action = match &line.action {
         ActionArguments::Work(arguments) => {
             let (work, load) = checked_work(arguments).map_err(refuse)?;
-            let threads = load.threads;
             let endpoints = match &arguments.load().endpoints[..] {
                 [] => vec![endpoint_url(ENDPOINT_DEFAULT, &load.access).map_err(refuse)?],
                 some => endpoint_urls(some, &load.access).map_err(refuse)?,
             };
-            (Action::Measure { work, load, endpoints }, threads)
+            Action::Measure { work, load, endpoints }
         }
-        ActionArguments::Compare(arguments) => {
-            let plan = arguments.checked().map_err(refuse)?;
-            let threads = plan.load.threads;
-            (Action::Compare(plan), threads)
-        }
-        ActionArguments::Bulk(arguments) => {
-            let plan = arguments.checked().map_err(refuse)?;
-            let threads = plan.load.threads;
-            (Action::Bulk(plan), threads)
-        }
+        ActionArguments::Compare(arguments) => Action::Compare(arguments.checked().map_err(refuse)?),
+        ActionArguments::Bulk(arguments) => Action::Bulk(arguments.checked().map_err(refuse)?),
     };
     if line.write_out == Format::Markdown && matches!(action, Action::Measure { .. }) {
         return Err(refuse("-w markdown is for compare and bulk".to_owned()));
     }
-    Ok(Request { action, format: line.write_out, progress_wanted: !line.no_progress, threads })
+    Ok(Request { action, format: line.write_out, progress_wanted: !line.no_progress })
 }
 
 impl WorkArguments {

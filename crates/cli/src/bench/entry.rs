@@ -8,7 +8,8 @@ use super::progress::Progress;
 use super::report;
 use super::run;
 use super::{bulk, compare};
-use anyhow::Context;
+use crate::ctl::interrupted;
+use anyhow::{Context, bail};
 
 const MEASURED: i32 = 0;
 const FAILED: i32 = 1;
@@ -38,7 +39,7 @@ pub fn main(arguments: Vec<String>) -> i32 {
 fn run_request(request: Request) -> anyhow::Result<i32> {
     // One thread without the hand-over between threads costs the least, which is what a generator beside its server
     // should cost.
-    let mut builder = match request.threads {
+    let mut builder = match request.action.load().threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         threads => {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -61,7 +62,7 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
                 Ok(if sound { MEASURED } else { FAILED })
             }
             Action::Compare(plan) => {
-                let comparison = compare::run(plan, &progress("compare")).await?;
+                let comparison = unless_interrupted(compare::run(plan, &progress("compare"))).await?;
                 write_out(&match request.format {
                     Format::Simple => compare::text(&comparison),
                     Format::Markdown => compare::markdown(&comparison),
@@ -70,7 +71,7 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
                 Ok(if comparison.is_sound() { MEASURED } else { FAILED })
             }
             Action::Bulk(plan) => {
-                let found = bulk::run(plan, &progress("bulk")).await?;
+                let found = unless_interrupted(bulk::run(plan, &progress("bulk"))).await?;
                 write_out(&match request.format {
                     Format::Simple => bulk::text(&found),
                     Format::Markdown => bulk::markdown(&found),
@@ -80,6 +81,14 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
             }
         }
     })
+}
+
+async fn unless_interrupted<T>(rounds: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    // Dropping the rounds drops the cluster that runs.
+    tokio::select! {
+        outcome = rounds => outcome,
+        () = interrupted() => bail!("interrupted"),
+    }
 }
 
 fn write_out(text: &str) -> anyhow::Result<()> {

@@ -7,8 +7,7 @@ use super::chores::{self, Figure};
 use crate::bench::progress::Progress;
 use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
-use crate::ctl::interrupted;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use quorate_text::counted;
 use serde_json::{Value, json};
 
@@ -23,14 +22,6 @@ pub(crate) struct Found {
 
 /// Runs the whole plan.
 pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Found> {
-    // Dropping the rounds drops the cluster that runs.
-    tokio::select! {
-        found = rounds(plan, progress) => found,
-        () = interrupted() => bail!("interrupted"),
-    }
-}
-
-async fn rounds(plan: &Plan, progress: &Progress) -> anyhow::Result<Found> {
     let names: Vec<String> = plan.binaries.iter().map(|binary| binary.display().to_string()).collect();
     let mut runs = vec![Vec::new(); names.len()];
     for round in 1..=plan.rounds {

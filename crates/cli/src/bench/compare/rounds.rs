@@ -8,7 +8,6 @@ use super::comparison::{Comparison, Sample, Usage};
 use super::plan::{Pair, Plan, Side};
 use crate::bench::progress::Progress;
 use crate::bench::run::{Measurement, measure, prepare};
-use crate::ctl::interrupted;
 use anyhow::{Context, bail};
 
 /// Runs the whole plan.
@@ -16,14 +15,6 @@ use anyhow::{Context, bail};
 /// # Errors
 /// A server that does not start or cannot be reached, a run in which nothing succeeded, or an interruption.
 pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Comparison> {
-    // Dropping the rounds drops the cluster that runs.
-    tokio::select! {
-        comparison = rounds(plan, progress) => comparison,
-        () = interrupted() => bail!("interrupted"),
-    }
-}
-
-async fn rounds(plan: &Plan, progress: &Progress) -> anyhow::Result<Comparison> {
     let mut samples = Pair { a: Vec::with_capacity(plan.rounds), b: Vec::with_capacity(plan.rounds) };
     for round in 1..=plan.rounds {
         samples.a.push(sample(plan, &plan.sides.a, format!("A: {}", plan.names.a), round, progress).await?);
