@@ -58,8 +58,7 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
                 run::prepare(*work, load, endpoints, &progress).await?;
                 let measurement = run::measure(*work, load, endpoints, &progress).await?;
                 write_out(&report::print(&measurement, request.format))?;
-                let sound = measurement.headline.latency.count() > 0 && !measurement.wrong;
-                Ok(if sound { MEASURED } else { FAILED })
+                Ok(if measurement.is_sound() { MEASURED } else { FAILED })
             }
             Action::Compare(plan) => {
                 let comparison = unless_interrupted(compare::run(plan, &progress("compare"))).await?;

@@ -33,6 +33,11 @@ pub(crate) fn milliseconds(time_ns: u64) -> f64 {
     time_ns as f64 / 1e6
 }
 
+/// Bytes as the MiB of a table.
+pub(crate) fn mebibytes(bytes: u64) -> f64 {
+    bytes as f64 / f64::from(1 << 20)
+}
+
 /// The middle of the values, between the two middle ones if their number is even; `None` without values.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut values = values.to_vec();

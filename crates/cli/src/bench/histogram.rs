@@ -12,7 +12,7 @@ const DIGITS: u8 = 2;
 pub(crate) const VALUE_NS_MAX: u64 = (1 << 42) - 1;
 
 /// The percentiles of every report: the name and the thousandths of all values at or below it.
-pub(crate) const PERCENTILES: [(&str, u64); 4] = [("p50", 500), ("p90", 900), ("p99", 990), ("p99.9", 999)];
+const PERCENTILES: [(&str, u64); 4] = [("p50", 500), ("p90", 900), ("p99", 990), ("p99.9", 999)];
 
 /// Counts of latencies, see the head of the file.
 #[derive(Clone, Debug, PartialEq)]
@@ -76,6 +76,12 @@ impl Histogram {
     pub(crate) fn percentile_ns(&self, thousandths: u64) -> u64 {
         assert!(thousandths <= 1000, "a percentile is a part of the whole");
         self.counts.value_at_quantile(thousandths as f64 / 1_000.0).min(self.max_ns)
+    }
+
+    /// The times of every report, by name: the mean, the percentiles and the largest value, in nanoseconds.
+    pub(crate) fn summary(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let percentiles = PERCENTILES.map(|(name, thousandths)| (name, self.percentile_ns(thousandths)));
+        [("mean", self.mean_ns())].into_iter().chain(percentiles).chain([("max", self.max_ns)])
     }
 
     /// The counts in bounds that people count in (1, 2, 5, 10 … microseconds), from the first row in use to the last.

@@ -4,7 +4,6 @@
 
 use super::arguments::{Answer, Consistency, Extent, Format, Load, V2Call, Work};
 use super::figures::{decimal, milliseconds, nanoseconds};
-use super::histogram::PERCENTILES;
 use super::run::Measurement;
 use super::schedule::{Limit, Pace};
 use super::table::Table;
@@ -93,8 +92,7 @@ fn text_of(measurement: &Measurement) -> String {
     for (name, number) in &measurement.notes {
         line("note", format!("{} {name}", count(*number)));
     }
-    let failed: u64 = parts.iter().map(|part| part.failures.count()).sum();
-    line("failed", count(failed));
+    line("failed", count(measurement.failed()));
     for part in parts {
         for (status, number) in part.failures.by_text() {
             line("", format!("{} {}: {status}", count(number), part.name));
@@ -109,19 +107,9 @@ fn text_of(measurement: &Measurement) -> String {
 
 /// A line for all calls and, if there are several kinds, one for each.
 fn latencies(measurement: &Measurement) -> Table {
-    let names = PERCENTILES.map(|(name, _)| name);
-    let mut table = Table::new([
-        "latency",
-        "succeeded",
-        "failed",
-        "per second",
-        "mean",
-        names[0],
-        names[1],
-        names[2],
-        names[3],
-        "max",
-    ]);
+    let mut head = vec!["latency", "succeeded", "failed", "per second"];
+    head.extend(measurement.headline.latency.summary().map(|(name, _)| name));
+    let mut table = Table::new(head);
     // The headline of a fan-out is one of its parts, which has its own line.
     let whole = (!matches!(measurement.work, Work::Watch { .. })).then_some(&measurement.headline);
     let parts: &[Series] = match &measurement.parts[..] {
@@ -135,10 +123,8 @@ fn latencies(measurement: &Measurement) -> Table {
             count(latency.count()),
             count(series.failures.count()),
             decimal(measurement.per_second(latency.count())),
-            nanoseconds(latency.mean_ns()),
         ];
-        row.extend(PERCENTILES.map(|(_, thousandths)| nanoseconds(latency.percentile_ns(thousandths))));
-        row.push(nanoseconds(latency.max_ns()));
+        row.extend(latency.summary().map(|(_, time_ns)| nanoseconds(time_ns)));
         table.push(row);
     }
     table
@@ -180,8 +166,7 @@ fn bound(up_to_ns: u64) -> String {
 /// The run as JSON. Times are in milliseconds but for `seconds`.
 pub(crate) fn json_of(measurement: &Measurement) -> Value {
     let load = &measurement.load;
-    let notes: serde_json::Map<String, Value> =
-        measurement.notes.iter().map(|(name, number)| (name.replace(' ', "_"), json!(number))).collect();
+    let notes = measurement.notes.iter().map(|(name, number)| (name.replace(' ', "_"), *number)).collect();
     let mut value = series_json(&measurement.headline, measurement);
     let object = value.as_object_mut().expect("a series is an object");
     object.remove("name");
@@ -190,7 +175,7 @@ pub(crate) fn json_of(measurement: &Measurement) -> Value {
     object.insert("endpoints".into(), json!(measurement.endpoints));
     object.insert("seconds".into(), json!(measurement.elapsed.as_secs_f64()));
     object.insert("interrupted".into(), json!(measurement.interrupted));
-    object.insert("notes".into(), Value::Object(notes));
+    object.insert("notes".into(), notes);
     object.insert("parts".into(), measurement.parts.iter().map(|part| series_json(part, measurement)).collect());
     value
 }
@@ -223,20 +208,13 @@ pub(crate) fn load_json(load: &Load) -> Value {
 
 fn series_json(series: &Series, measurement: &Measurement) -> Value {
     let latency = &series.latency;
-    let mut times = serde_json::Map::new();
-    times.insert("mean".into(), json!(milliseconds(latency.mean_ns())));
-    for (name, thousandths) in PERCENTILES {
-        times.insert(name.into(), json!(milliseconds(latency.percentile_ns(thousandths))));
-    }
-    times.insert("max".into(), json!(milliseconds(latency.max_ns())));
-    let failures: serde_json::Map<String, Value> =
-        series.failures.by_text().map(|(status, number)| (status.to_owned(), json!(number))).collect();
+    let times: Value = latency.summary().map(|(name, time_ns)| (name, milliseconds(time_ns))).collect();
     let rows = latency.rows();
     json!({
         "name": series.name,
         "succeeded": latency.count(),
         "failed": series.failures.count(),
-        "failures": failures,
+        "failures": Value::from_iter(series.failures.by_text()),
         "per_second": measurement.per_second(latency.count()),
         "latency_ms": times,
         "histogram": rows.iter().map(|row| json!({"up_to_ms": milliseconds(row.up_to_ns), "count": row.count}))

@@ -7,6 +7,7 @@ use super::arguments::{Load, Preparation, V2Call, Work};
 use super::caller::{Caller, Shared, kinds};
 use super::connect::{Connection, connect};
 use super::fan_out::FanOut;
+use super::figures::milliseconds;
 use super::progress::{PERIOD, Progress, ProgressLine};
 use super::schedule::{Limit, Pace, Schedule};
 use super::tally::{Series, Tally};
@@ -46,6 +47,34 @@ impl Measurement {
 
     pub(crate) fn per_second(&self, count: u64) -> f64 {
         count as f64 / self.elapsed.as_secs_f64().max(1e-9)
+    }
+
+    /// The latency of the headline at or below which `thousandths` of its successes are.
+    pub(crate) fn percentile_ms(&self, thousandths: u64) -> f64 {
+        milliseconds(self.headline.latency.percentile_ns(thousandths))
+    }
+
+    /// The longest latency of the headline.
+    pub(crate) fn max_ms(&self) -> f64 {
+        milliseconds(self.headline.latency.max_ns())
+    }
+
+    /// How many calls failed, of all kinds.
+    pub(crate) fn failed(&self) -> u64 {
+        self.parts.iter().map(|part| part.failures.count()).sum()
+    }
+
+    /// Adds the calls and the time of a later run of the same work.
+    pub(crate) fn append(&mut self, later: &Self) {
+        self.headline.merge(&later.headline);
+        self.parts.iter_mut().zip(&later.parts).for_each(|(part, later)| part.merge(later));
+        self.elapsed += later.elapsed;
+        self.interrupted |= later.interrupted;
+    }
+
+    /// Whether the run measured something and the server did not answer wrongly.
+    pub(crate) fn is_sound(&self) -> bool {
+        self.headline.latency.count() > 0 && !self.wrong
     }
 }
 

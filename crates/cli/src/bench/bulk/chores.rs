@@ -8,7 +8,7 @@ use crate::bench::arguments::Work;
 use crate::bench::caller::answer_of;
 use crate::bench::compare::cluster::Recipe;
 use crate::bench::connect::{Connection, MESSAGE_BYTES_MAX};
-use crate::bench::figures::median;
+use crate::bench::figures::{mebibytes, median};
 use crate::bench::payload::Payload;
 use crate::bench::progress::Progress;
 use crate::bench::run::measure;
@@ -23,7 +23,6 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const MEBIBYTE: f64 = (1u64 << 20) as f64;
 /// What the servers may finish before they are measured.
 const REST: Duration = Duration::from_secs(3);
 /// Backups taken one after the other.
@@ -79,18 +78,14 @@ async fn snapshot(stage: &Stage<'_>) -> anyhow::Result<Vec<Figure>> {
         took.push(seconds(started));
     }
     let peak_bytes = stage.cluster.peak_memory_bytes()?;
-    let size = bytes as f64 / MEBIBYTE;
+    let size = mebibytes(bytes);
     let took = median(&took).context("backups were taken")?;
     Ok(vec![
         figure("backup", "s", took),
         figure("size of the backup", "MiB", size),
         figure("speed", "MiB/s", size / took),
         figure("server CPU for each", "s", (stage.cluster.cpu_seconds()? - cpu_seconds) / BACKUPS as f64),
-        figure(
-            "memory meanwhile, more than before",
-            "MiB",
-            peak_bytes.saturating_sub(resident_bytes) as f64 / MEBIBYTE,
-        ),
+        figure("memory meanwhile, more than before", "MiB", mebibytes(peak_bytes.saturating_sub(resident_bytes))),
     ])
 }
 
@@ -115,8 +110,8 @@ async fn catch_up(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     let mut load = plan.load.clone();
     (load.limit, load.pace) = (Limit::Calls(missed), Pace::Unpaced);
     let written = measure(Work::Put, &load, &others, &stage.progress.titled("missed")).await?;
-    if written.headline.failures.count() > 0 || written.interrupted {
-        bail!("{} of the puts that are to be missed failed", written.headline.failures.count());
+    if written.failed() > 0 || written.interrupted {
+        bail!("{} of the puts that are to be missed failed", written.failed());
     }
     stage.progress.show_title();
     sleep(REST).await;
@@ -145,11 +140,11 @@ async fn catch_up(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
         figure("until it had caught up", "s", took),
         figure("missed values", "MB/s", plan.missed_bytes as f64 / 1e6 / took),
         figure("one file of as much, beside the same puts", "MB/s", plan.missed_bytes as f64 / 1e6 / file_took),
-        figure("puts of the others before", "per second", before.per_second()),
-        figure("puts of the others meanwhile", "per second", meanwhile.per_second()),
-        figure("p99 before", "ms", before.p99_ms()),
-        figure("p99 meanwhile", "ms", meanwhile.p99_ms()),
-        figure("failed", "calls", meanwhile.failed()),
+        figure("puts of the others before", "per second", before.throughput()),
+        figure("puts of the others meanwhile", "per second", meanwhile.throughput()),
+        figure("p99 before", "ms", before.percentile_ms(990)),
+        figure("p99 meanwhile", "ms", meanwhile.percentile_ms(990)),
+        figure("failed", "calls", meanwhile.failed() as f64),
     ])
 }
 
@@ -199,20 +194,20 @@ async fn compaction(stage: &Stage<'_>) -> anyhow::Result<Vec<Figure>> {
         }
         Ok(sizes)
     };
-    let (sizes, meanwhile) = stage.beside(&stage.endpoints, work).await?;
+    let (sizes, meanwhile) = beside(stage.plan, &stage.endpoints, work).await?;
     let disk_after = sizes.last().map_or(disk_before, |(_, bytes)| *bytes);
     // Nine tenths of what it came to give back.
     let mostly = disk_after + disk_before.saturating_sub(disk_after) / 10;
     let shrunk = sizes.iter().find(|(_, bytes)| *bytes <= mostly).map_or(WATCHED.as_secs_f64(), |(second, _)| *second);
     Ok(vec![
         figure("deleting", "s", deleting),
-        figure("data folder before", "MiB", disk_before as f64 / MEBIBYTE),
-        figure("data folder a minute after", "MiB", disk_after as f64 / MEBIBYTE),
+        figure("data folder before", "MiB", mebibytes(disk_before)),
+        figure("data folder a minute after", "MiB", mebibytes(disk_after)),
         figure("until it had mostly shrunk", "s", shrunk),
-        figure("memory before", "MiB", resident_before as f64 / MEBIBYTE),
-        figure("memory a minute after", "MiB", stage.cluster.resident_bytes()? as f64 / MEBIBYTE),
-        figure("puts before, p99", "ms", before.p99_ms()),
-        figure("puts meanwhile, p99", "ms", meanwhile.p99_ms()),
+        figure("memory before", "MiB", mebibytes(resident_before)),
+        figure("memory a minute after", "MiB", mebibytes(stage.cluster.resident_bytes()?)),
+        figure("puts before, p99", "ms", before.percentile_ms(990)),
+        figure("puts meanwhile, p99", "ms", meanwhile.percentile_ms(990)),
         figure("puts before, max", "ms", before.max_ms()),
         figure("puts meanwhile, max", "ms", meanwhile.max_ms()),
     ])
@@ -232,7 +227,7 @@ async fn restart(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     }
     Ok(vec![
         figure("until it answered a linearizable read", "s", took),
-        figure("peak memory", "MiB", stage.cluster.peak_memory_bytes()? as f64 / MEBIBYTE),
-        figure("data folder", "MiB", stage.cluster.disk_bytes()? as f64 / MEBIBYTE),
+        figure("peak memory", "MiB", mebibytes(stage.cluster.peak_memory_bytes()?)),
+        figure("data folder", "MiB", mebibytes(stage.cluster.disk_bytes()?)),
     ])
 }

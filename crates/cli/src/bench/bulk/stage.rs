@@ -1,6 +1,6 @@
 //! A fresh cluster with keys in it, and puts that go on beside what is measured.
 //!
-//! It owns the puts' figures. The invariant: puts before a chore and during it are made in the same way, so that their
+//! It owns these puts. The invariant: puts before a chore and during it are made in the same way, so that their
 //! ratio is the chore's doing.
 
 use super::arguments::Plan;
@@ -8,12 +8,11 @@ use crate::bench::arguments::Work;
 use crate::bench::caller::answer_of;
 use crate::bench::compare::cluster::{Cluster, Recipe};
 use crate::bench::connect::{Connection, connect};
-use crate::bench::figures::milliseconds;
 use crate::bench::payload::Payload;
 use crate::bench::progress::Progress;
-use crate::bench::run::measure;
-use crate::bench::tally::Series;
-use anyhow::{Context, bail};
+use crate::bench::run::{Measurement, measure};
+use anyhow::{Context, ensure};
+use futures::FutureExt;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -37,30 +36,6 @@ pub(super) struct Stage<'a> {
     pub(super) progress: Progress,
 }
 
-/// Puts over some time.
-pub(super) struct Puts {
-    series: Series,
-    elapsed: Duration,
-}
-
-impl Puts {
-    pub(super) fn per_second(&self) -> f64 {
-        self.series.latency.count() as f64 / self.elapsed.as_secs_f64().max(1e-9)
-    }
-
-    pub(super) fn p99_ms(&self) -> f64 {
-        milliseconds(self.series.latency.percentile_ns(990))
-    }
-
-    pub(super) fn max_ms(&self) -> f64 {
-        milliseconds(self.series.latency.max_ns())
-    }
-
-    pub(super) fn failed(&self) -> f64 {
-        self.series.failures.count() as f64
-    }
-}
-
 impl<'a> Stage<'a> {
     /// Starts the members and writes every key once.
     pub(super) async fn set(plan: &'a Plan, recipe: Recipe, progress: Progress) -> anyhow::Result<Self> {
@@ -77,22 +52,9 @@ impl<'a> Stage<'a> {
     }
 
     /// Puts for a time.
-    pub(super) async fn puts(&self, endpoints: &[String], time: Duration) -> anyhow::Result<Puts> {
-        self.beside(endpoints, async {
-            tokio::time::sleep(time).await;
-            Ok(())
-        })
-        .await
-        .map(|((), puts)| puts)
-    }
-
-    /// Does something while puts go on, second by second, until it is done.
-    pub(super) async fn beside<T>(
-        &self,
-        endpoints: &[String],
-        work: impl Future<Output = anyhow::Result<T>>,
-    ) -> anyhow::Result<(T, Puts)> {
-        beside(self.plan, endpoints, work).await
+    pub(super) async fn puts(&self, endpoints: &[String], time: Duration) -> anyhow::Result<Measurement> {
+        let waiting = tokio::time::sleep(time).map(Ok);
+        beside(self.plan, endpoints, waiting).await.map(|((), puts)| puts)
     }
 }
 
@@ -101,11 +63,12 @@ pub(super) async fn connection(endpoint: &str, plan: &Plan) -> anyhow::Result<Co
     connections.into_iter().next().context("one connection was asked for")
 }
 
+/// Does something while puts go on, second by second, until it is done.
 pub(super) async fn beside<T>(
     plan: &Plan,
     endpoints: &[String],
     work: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<(T, Puts)> {
+) -> anyhow::Result<(T, Measurement)> {
     let is_done = Cell::new(false);
     let working = async {
         let outcome = work.await;
@@ -113,15 +76,11 @@ pub(super) async fn beside<T>(
         outcome
     };
     let putting = async {
-        let mut puts = Puts { series: Series::new("put"), elapsed: Duration::ZERO };
-        while !is_done.get() {
-            let slice = measure(Work::Put, &plan.load, endpoints, &Progress::Silent).await?;
-            if slice.interrupted {
-                bail!("interrupted");
-            }
-            puts.series.merge(&slice.headline);
-            puts.elapsed += slice.elapsed;
+        let mut puts = measure(Work::Put, &plan.load, endpoints, &Progress::Silent).await?;
+        while !puts.interrupted && !is_done.get() {
+            puts.append(&measure(Work::Put, &plan.load, endpoints, &Progress::Silent).await?);
         }
+        ensure!(!puts.interrupted, "interrupted");
         Ok(puts)
     };
     futures::try_join!(working, putting)

@@ -3,15 +3,13 @@
 //! It owns which figures are compared, and the words around their table.
 
 use super::plan::{Pair, Plan};
-use crate::bench::figures::milliseconds;
+use crate::bench::figures::mebibytes;
 use crate::bench::report::{describe, describe_load, json_of, load_json};
 use crate::bench::run::Measurement;
 use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
 use quorate_text::counted;
 use serde_json::{Value, json};
-
-const MEBIBYTE: f64 = (1u64 << 20) as f64;
 
 /// What the servers used during one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,22 +47,14 @@ struct Figure {
 /// The lines of the table.
 const FIGURES: [Figure; 8] = [
     Figure { name: "throughput", unit: "per second", of: |sample| Some(sample.measurement.throughput()) },
-    Figure { name: "latency p50", unit: "ms", of: |sample| percentile_ms(sample, 500) },
-    Figure { name: "latency p99", unit: "ms", of: |sample| percentile_ms(sample, 990) },
-    Figure {
-        name: "latency max",
-        unit: "ms",
-        of: |sample| Some(milliseconds(sample.measurement.headline.latency.max_ns())),
-    },
+    Figure { name: "latency p50", unit: "ms", of: |sample| Some(sample.measurement.percentile_ms(500)) },
+    Figure { name: "latency p99", unit: "ms", of: |sample| Some(sample.measurement.percentile_ms(990)) },
+    Figure { name: "latency max", unit: "ms", of: |sample| Some(sample.measurement.max_ms()) },
     Figure { name: "server CPU per 100,000", unit: "s", of: cpu_seconds_per_100_000 },
-    Figure { name: "peak memory", unit: "MiB", of: |sample| Some(sample.usage?.peak_memory_bytes as f64 / MEBIBYTE) },
-    Figure { name: "disk used", unit: "MiB", of: |sample| Some(sample.usage?.disk_bytes as f64 / MEBIBYTE) },
-    Figure { name: "failed", unit: "calls", of: |sample| Some(failed(sample) as f64) },
+    Figure { name: "peak memory", unit: "MiB", of: |sample| Some(mebibytes(sample.usage?.peak_memory_bytes)) },
+    Figure { name: "disk used", unit: "MiB", of: |sample| Some(mebibytes(sample.usage?.disk_bytes)) },
+    Figure { name: "failed", unit: "calls", of: |sample| Some(sample.measurement.failed() as f64) },
 ];
-
-fn percentile_ms(sample: &Sample, thousandths: u64) -> Option<f64> {
-    Some(milliseconds(sample.measurement.headline.latency.percentile_ns(thousandths)))
-}
 
 fn cpu_seconds_per_100_000(sample: &Sample) -> Option<f64> {
     let succeeded = sample.measurement.headline.latency.count();
@@ -72,15 +62,10 @@ fn cpu_seconds_per_100_000(sample: &Sample) -> Option<f64> {
     (succeeded > 0).then(|| usage.cpu_seconds * 100_000.0 / succeeded as f64)
 }
 
-fn failed(sample: &Sample) -> u64 {
-    sample.measurement.parts.iter().map(|part| part.failures.count()).sum()
-}
-
 impl Comparison {
     /// Whether all runs measured something and no server answered wrongly.
     pub(crate) fn is_sound(&self) -> bool {
-        let sound = |sample: &Sample| sample.measurement.headline.latency.count() > 0 && !sample.measurement.wrong;
-        self.samples.a.iter().chain(&self.samples.b).all(sound)
+        self.samples.a.iter().chain(&self.samples.b).all(|sample| sample.measurement.is_sound())
     }
 
     fn lines(&self) -> Vec<Line> {
