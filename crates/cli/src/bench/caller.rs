@@ -3,28 +3,25 @@
 //! It owns the requests of each kind of work but the fan-out of watches. The invariants: a client has one call under
 //! way at a time; what a call asks for follows from its number; and each call is recorded exactly once.
 
+use super::answers::{Watches, answer_of, next_of, requests, within};
 use super::arguments::{Answer, Consistency, Extent, Load, V2Call, Work};
 use super::connect::{Connection, MESSAGE_BYTES_MAX};
 use super::payload::{Payload, read_stamp};
 use super::schedule::{Schedule, Slot};
-use super::tally::{Tally, no_answer};
+use super::tally::Tally;
 use bytes::Bytes;
-use futures::channel::mpsc;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse, request_op, response_op,
+    TxnRequest, request_op, response_op,
 };
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Code, Status};
 
 /// How long a client rests after a call that failed because the server was not there: a run against a dead server
 /// must neither burn a processor nor use up its calls at once.
@@ -103,52 +100,8 @@ pub(crate) struct Caller {
     client_number: u64,
     kv: KvClient<Connection>,
     lease: LeaseClient<Connection>,
-    watch: WatchClient<Connection>,
-    watcher: Option<Watcher>,
-}
-
-/// A watch stream with one watch on it. The stream ends when the sender is dropped.
-#[derive(Debug)]
-struct Watcher {
-    _requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
-}
-
-/// Waits for the answer, but no longer than the timeout.
-pub(crate) async fn answer_of<T>(
-    timeout: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Status> {
-    match tokio::time::timeout(timeout, call).await {
-        Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(no_answer(timeout)),
-    }
-}
-
-/// The next message of a stream that should go on.
-pub(crate) async fn next_of<T>(timeout: Duration, stream: &mut Streaming<T>) -> Result<T, Status> {
-    match tokio::time::timeout(timeout, stream.message()).await {
-        Ok(Ok(Some(message))) => Ok(message),
-        Ok(Ok(None)) => Err(Status::unavailable("the server ended the stream")),
-        Ok(Err(status)) => Err(status),
-        Err(_) => Err(no_answer(timeout)),
-    }
-}
-
-/// A stub that accepts large answers.
-pub(crate) fn watch_client(channel: Connection) -> WatchClient<Connection> {
-    WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-/// The request that opens a watch of these keys; an empty `range_end` means one key.
-pub(crate) fn watch_create(key: Bytes, range_end: Bytes) -> WatchRequest {
-    let create = WatchCreateRequest { key, range_end, ..Default::default() };
-    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
-}
-
-/// Why a watch response means the end of its watch.
-pub(crate) fn canceled_status(response: &WatchResponse) -> Option<Status> {
-    response.canceled.then(|| Status::cancelled(format!("watch canceled: {}", response.cancel_reason)))
+    channel: Connection,
+    watcher: Option<Watches>,
 }
 
 impl Caller {
@@ -159,7 +112,7 @@ impl Caller {
             client_number,
             kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
             lease: LeaseClient::new(channel.clone()),
-            watch: watch_client(channel),
+            channel,
             watcher: None,
         }
     }
@@ -310,10 +263,7 @@ impl Caller {
         let both = async {
             let seen = async {
                 loop {
-                    let response = next_of(timeout, &mut watcher.responses).await?;
-                    if let Some(status) = canceled_status(&response) {
-                        return Err(status);
-                    }
+                    let response = within(timeout, watcher.next()).await?;
                     let values = response.events.iter().filter_map(|event| event.kv.as_ref()).map(|pair| &pair.value);
                     if values.filter_map(|value| read_stamp(value, tag)).any(|word| word == number) {
                         return Ok(());
@@ -323,10 +273,7 @@ impl Caller {
             // The event may arrive before the answer to the put.
             futures::try_join!(seen, self.put_value(self.client_number, value))
         };
-        match tokio::time::timeout(timeout, both).await {
-            Ok(outcome) => outcome?,
-            Err(_) => return Err(no_answer(timeout)),
-        };
+        within(timeout, both).await?;
         self.watcher = Some(watcher);
         Ok(())
     }
@@ -339,17 +286,9 @@ impl Caller {
         Ok(())
     }
 
-    async fn open_watcher(&mut self) -> Result<Watcher, Status> {
-        let timeout = self.shared.timeout;
-        let (mut requests, stream) = mpsc::channel(1);
-        let create = watch_create(self.shared.payload.key(self.client_number), Bytes::new());
-        requests.try_send(create).map_err(|_| Status::internal("an empty channel takes one request"))?;
-        let mut responses = answer_of(timeout, self.watch.watch(stream)).await?;
-        let created = next_of(timeout, &mut responses).await?;
-        match canceled_status(&created) {
-            Some(status) => Err(status),
-            None => Ok(Watcher { _requests: requests, responses }),
-        }
+    async fn open_watcher(&mut self) -> Result<Watches, Status> {
+        let keys = (self.shared.payload.key(self.client_number), Bytes::new());
+        Ok(Watches::open(self.channel.clone(), keys, 1, self.shared.timeout).await?.0)
     }
 
     async fn lease_cycle(&mut self, slot: Slot, ttl_s: i64) -> Result<(), Code> {
@@ -371,19 +310,10 @@ impl Caller {
 
     /// Opens a stream, sends one request, takes one answer: what etcd's client calls `KeepAliveOnce`.
     async fn keep_alive_once(&mut self, id: i64) -> Result<(), Status> {
-        let timeout = self.shared.timeout;
-        let (mut requests, stream) = mpsc::channel(1);
-        let request = LeaseKeepAliveRequest { id };
-        requests.try_send(request).map_err(|_| Status::internal("an empty channel takes one request"))?;
-        let once = async {
-            let mut responses = self.lease.lease_keep_alive(stream).await?.into_inner();
-            next_of(timeout, &mut responses).await
-        };
-        let answer = match tokio::time::timeout(timeout, once).await {
-            Ok(answer) => answer?,
-            Err(_) => return Err(no_answer(timeout)),
-        };
-        drop(requests);
+        let (sender, stream) = requests(LeaseKeepAliveRequest { id }, 1);
+        let once = async { next_of(self.lease.lease_keep_alive(stream).await?.get_mut()).await };
+        let answer = within(self.shared.timeout, once).await?;
+        drop(sender);
         if answer.ttl > 0 { Ok(()) } else { Err(Status::not_found("etcdserver: requested lease not found")) }
     }
 }

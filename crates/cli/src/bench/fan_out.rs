@@ -4,17 +4,17 @@
 //! this run is counted once for each watcher that saw it; and a watcher that sees revisions out of order, or one
 //! twice, is found out.
 
-use super::caller::{Shared, answer_of, canceled_status, next_of, watch_client, watch_create};
+use super::answers::Watches;
+use super::caller::Shared;
 use super::connect::Connection;
 use super::payload::read_stamp;
 use super::tally::Series;
-use futures::channel::mpsc;
-use quorate_proto::etcdserverpb::{WatchRequest, WatchResponse};
+use quorate_proto::etcdserverpb::WatchResponse;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// What one watcher has seen.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,9 +50,7 @@ pub(crate) struct Delivered {
 pub(crate) struct WatchStream {
     shared: Arc<Shared>,
     watched: Arc<Mutex<Watched>>,
-    /// The stream ends when this is dropped.
-    _requests: mpsc::Sender<WatchRequest>,
-    responses: Streaming<WatchResponse>,
+    watches: Watches,
 }
 
 /// All streams of a run, to be asked while they are read elsewhere.
@@ -122,48 +120,19 @@ fn lock(watched: &Mutex<Watched>) -> std::sync::MutexGuard<'_, Watched> {
 
 impl WatchStream {
     async fn open(shared: Arc<Shared>, channel: Connection, watchers: usize) -> Result<Self, Status> {
-        let timeout = shared.timeout;
-        let (mut requests, stream) = mpsc::channel(watchers);
-        let (key, range_end) = shared.payload.prefix_range();
-        for _ in 0..watchers {
-            let create = watch_create(key.clone(), range_end.clone());
-            requests
-                .try_send(create)
-                .map_err(|_| Status::internal("the channel takes as many requests as watchers"))?;
-        }
-        let mut client = watch_client(channel);
-        let mut responses = answer_of(timeout, client.watch(stream)).await?;
-        let mut watched =
-            Watched { by_watch: HashMap::new(), events: Series::new("event"), misordered: 0, last_event: None };
-        while watched.by_watch.len() < watchers {
-            let response = next_of(timeout, &mut responses).await?;
-            if let Some(status) = canceled_status(&response) {
-                return Err(status);
-            }
-            // The prefix may be in use already: what comes before all watches are up belongs to nobody's put.
-            if response.created {
-                watched.by_watch.insert(response.watch_id, Seen::default());
-            }
-        }
-        Ok(Self { shared, watched: Arc::new(Mutex::new(watched)), _requests: requests, responses })
+        let (watches, ids) = Watches::open(channel, shared.payload.prefix_range(), watchers, shared.timeout).await?;
+        let by_watch = ids.into_iter().map(|id| (id, Seen::default())).collect();
+        let watched = Watched { by_watch, events: Series::new("event"), misordered: 0, last_event: None };
+        Ok(Self { shared, watched: Arc::new(Mutex::new(watched)), watches })
     }
 
     /// Counts what arrives until the stream breaks or the task is dropped.
     pub(crate) async fn run(mut self) {
         loop {
-            let outcome = match self.responses.message().await {
-                Ok(Some(response)) => match canceled_status(&response) {
-                    None => {
-                        lock(&self.watched).count(&response, self.shared.tag, self.shared.epoch);
-                        continue;
-                    }
-                    Some(status) => status,
-                },
-                Ok(None) => Status::unavailable("the server ended the stream"),
-                Err(status) => status,
-            };
-            lock(&self.watched).events.failures.record(&outcome);
-            return;
+            match self.watches.next().await {
+                Ok(response) => lock(&self.watched).count(&response, self.shared.tag, self.shared.epoch),
+                Err(status) => return lock(&self.watched).events.failures.record(&status),
+            }
         }
     }
 }

@@ -9,9 +9,11 @@
 //! - [`schedule`]: when each call begins and when the run ends
 //! - [`payload`]: keys and values
 //! - [`caller`]: one client's calls, [`v2`] over the v2 API through [`exchange`]; [`fan_out`]: watchers of one prefix
+//! - [`answers`]: how they all wait for the server
 //! - [`run`]: one measured run; [`tally`] and [`histogram`]: what it counts; [`report`]: how that is printed
 //! - [`compare`]: the same work on two servers in turn; [`bulk`]: chores with much data; [`spread`]: their medians and ratios
 
+mod answers;
 mod arguments;
 mod bulk;
 mod caller;

@@ -7,7 +7,7 @@ use super::histogram::Histogram;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Mutex, MutexGuard};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// How many different failure texts are told apart; further ones are counted together.
 const FAILURE_TEXTS_MAX: usize = 64;
@@ -125,11 +125,6 @@ impl Tally {
     fn lock(&self) -> MutexGuard<'_, Vec<Series>> {
         self.series.lock().expect("nothing panics while it counts")
     }
-}
-
-/// The status of a call that had no answer in time, in the generator's own words.
-pub(crate) fn no_answer(timeout: std::time::Duration) -> Status {
-    Status::new(Code::DeadlineExceeded, format!("no answer within {timeout:?}"))
 }
 
 #[cfg(test)]

@@ -3,18 +3,18 @@
 //! It owns these requests. The invariants: a client has one call under way at a time; what a call asks for follows from its number;
 //! and each call is recorded exactly once.
 
+use super::answers::within;
 use super::arguments::{Access, Load, V2Call, Work};
 use super::caller::{Shared, kinds, record, rest_after};
 use super::connect::tls_of;
 use super::exchange::Exchange;
 use super::schedule::{Schedule, Slot};
-use super::tally::{Tally, no_answer};
+use super::tally::Tally;
 use crate::ctl::client::{Route, Target, Tls, dial_for_http1};
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_text::percent::escaped;
-use std::io;
 use std::sync::Arc;
 use tonic::{Code, Status};
 
@@ -50,11 +50,11 @@ struct Line {
 impl Line {
     async fn connect(&self) -> Result<Exchange, Status> {
         let stream = dial_for_http1(&self.target, self.tls.as_ref()).await;
-        stream.map(Exchange::new).map_err(|error| Status::unavailable(error.to_string()))
+        stream.map(Exchange::new).map_err(broken)
     }
 }
 
-fn broken(error: io::Error) -> Status {
+fn broken(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
@@ -68,9 +68,7 @@ pub(crate) async fn v2_callers(
     let lines = lines(endpoints, &load.access)?;
     let (mut tallies, mut callers) = (Vec::new(), Vec::new());
     for (line, url) in lines.iter().zip(endpoints).cycle().take(load.clients) {
-        let connecting = tokio::time::timeout(load.timeout, line.connect()).await;
-        let exchange = connecting.map_err(|_| no_answer(load.timeout)).and_then(|connected| connected);
-        let exchange = exchange.map_err(|status| anyhow!("{}", status.message()));
+        let exchange = within(load.timeout, line.connect()).await.map_err(|status| anyhow!("{}", status.message()));
         let exchange = exchange.with_context(|| format!("connecting to {url}"))?;
         let tally = Arc::new(Tally::new(kinds(Work::V2(call))));
         tallies.push(tally.clone());
@@ -101,8 +99,7 @@ impl V2Caller {
     /// Makes calls until the run is over.
     pub(crate) async fn run(mut self, schedule: Arc<Schedule>) {
         while let Some(slot) = schedule.next().await {
-            let asking = tokio::time::timeout(self.shared.timeout, self.ask(&slot)).await;
-            let outcome = asking.unwrap_or_else(|_| Err(no_answer(self.shared.timeout)));
+            let outcome = within(self.shared.timeout, self.ask(&slot)).await;
             if outcome.as_ref().is_err_and(|status| status.code() != REFUSED) {
                 self.exchange = None;
             }

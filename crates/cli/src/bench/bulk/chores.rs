@@ -4,8 +4,8 @@
 
 use super::arguments::{Chore, Plan};
 use super::stage::{Stage, beside, connection, seconds, status};
+use crate::bench::answers::answer_of;
 use crate::bench::arguments::Work;
-use crate::bench::caller::answer_of;
 use crate::bench::compare::cluster::Recipe;
 use crate::bench::connect::{Connection, MESSAGE_BYTES_MAX};
 use crate::bench::figures::{mebibytes, median};

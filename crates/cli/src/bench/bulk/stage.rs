@@ -4,8 +4,8 @@
 //! ratio is the chore's doing.
 
 use super::arguments::Plan;
+use crate::bench::answers::answer_of;
 use crate::bench::arguments::Work;
-use crate::bench::caller::answer_of;
 use crate::bench::compare::cluster::{Cluster, Recipe};
 use crate::bench::connect::{Connection, connect};
 use crate::bench::payload::Payload;
