@@ -42,12 +42,6 @@ pub(crate) fn kinds(work: Work) -> &'static [&'static str] {
     }
 }
 
-/// Records a call that ended.
-pub(crate) fn record(tally: &Tally, kind: usize, begin: Instant, outcome: Result<(), Status>) -> Result<(), Code> {
-    tally.record(kind, begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
-    outcome.map_err(|status| status.code())
-}
-
 /// Rests if nobody was there.
 pub(crate) async fn rest_after(outcome: Result<(), Code>) {
     if outcome == Err(Code::Unavailable) {
@@ -128,54 +122,26 @@ impl Caller {
     async fn call(&mut self, slot: Slot) -> Result<(), Code> {
         let payload = &self.shared.payload;
         let key = payload.key_number(slot.number);
-        match self.shared.work {
-            Work::Put => {
-                let outcome = self.put(key, slot.number).await;
-                self.record(0, slot.begin, outcome)
-            }
-            Work::Fill => {
-                let outcome = self.put(slot.number, slot.number).await;
-                self.record(0, slot.begin, outcome)
-            }
+        let (kind, outcome) = match self.shared.work {
+            Work::Put => (0, self.put(key, slot.number).await),
+            Work::Fill => (0, self.put(slot.number, slot.number).await),
             // The watchers count events themselves; these are the writers.
             Work::Watch { .. } => {
                 let since_epoch = slot.begin - self.shared.epoch;
                 let value = payload.stamped_value(slot.number, self.shared.tag, since_epoch.as_nanos() as u64);
-                let outcome = self.put_value(key, value).await;
-                self.record(1, slot.begin, outcome)
+                (1, self.put_value(key, value).await)
             }
-            Work::Range { consistency, extent, answer } => {
-                let outcome = self.range(key, consistency, extent, answer).await;
-                self.record(0, slot.begin, outcome)
-            }
-            Work::Txn => {
-                let outcome = self.guarded_update(key, slot.number).await;
-                self.record(0, slot.begin, outcome)
-            }
-            Work::WatchLatency => {
-                let outcome = self.put_and_see(slot.number).await;
-                if outcome.is_err() {
-                    // An event that is still to come must not be taken for that of the next put; the watch may be gone.
-                    self.watcher = None;
-                }
-                self.record(0, slot.begin, outcome)
-            }
-            Work::Lease { ttl_s } => self.lease_cycle(slot, ttl_s).await,
+            Work::Range { consistency, extent, answer } => (0, self.range(key, consistency, extent, answer).await),
+            Work::Txn => (0, self.guarded_update(key, slot.number).await),
+            Work::WatchLatency => (0, self.put_and_see(slot.number).await),
+            Work::Lease { ttl_s } => return self.lease_cycle(slot, ttl_s).await,
             Work::V2(_) => unreachable!("its clients are those of `super::v2`"),
-            Work::Mixed { reads, writes, consistency } => {
-                if payload.word(slot.number, 2) % (reads + writes) < reads {
-                    let outcome = self.range(key, consistency, Extent::Key, Answer::Pairs).await;
-                    self.record(0, slot.begin, outcome)
-                } else {
-                    let outcome = self.put(key, slot.number).await;
-                    self.record(1, slot.begin, outcome)
-                }
+            Work::Mixed { reads, writes, consistency } if payload.word(slot.number, 2) % (reads + writes) < reads => {
+                (0, self.range(key, consistency, Extent::Key, Answer::Pairs).await)
             }
-        }
-    }
-
-    fn record(&self, kind: usize, begin: Instant, outcome: Result<(), Status>) -> Result<(), Code> {
-        record(&self.tally, kind, begin, outcome)
+            Work::Mixed { .. } => (1, self.put(key, slot.number).await),
+        };
+        self.tally.record_since(kind, slot.begin, outcome)
     }
 
     async fn put(&mut self, key_number: u64, number: u64) -> Result<(), Status> {
@@ -255,6 +221,8 @@ impl Caller {
     /// Puts the client's own key and waits until its watch shows that very put.
     async fn put_and_see(&mut self, number: u64) -> Result<(), Status> {
         let (timeout, tag) = (self.shared.timeout, self.shared.tag);
+        // Only a success puts the watch back. After a failure, an event that is still to come must not be taken for that of the
+        // next put; the watch may be gone.
         let mut watcher = match self.watcher.take() {
             Some(watcher) => watcher,
             None => self.open_watcher().await?,
@@ -296,16 +264,16 @@ impl Caller {
         let grant = LeaseGrantRequest { ttl: ttl_s, id: 0 };
         let granted = answer_of(timeout, self.lease.lease_grant(grant)).await;
         let id = granted.as_ref().map_or(0, |granted| granted.id);
-        self.record(0, slot.begin, granted.map(drop))?;
+        self.tally.record_since(0, slot.begin, granted.map(drop))?;
 
         let begin = Instant::now();
         let kept = self.keep_alive_once(id).await;
         // A lease that could not be kept alive is revoked all the same: nothing is to be left behind.
-        let kept = self.record(1, begin, kept);
+        let kept = self.tally.record_since(1, begin, kept);
 
         let begin = Instant::now();
         let revoked = answer_of(timeout, self.lease.lease_revoke(LeaseRevokeRequest { id })).await;
-        self.record(2, begin, revoked.map(drop)).and(kept)
+        self.tally.record_since(2, begin, revoked.map(drop)).and(kept)
     }
 
     /// Opens a stream, sends one request, takes one answer: what etcd's client calls `KeepAliveOnce`.

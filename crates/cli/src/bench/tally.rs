@@ -7,7 +7,8 @@ use super::histogram::Histogram;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::{Mutex, MutexGuard};
-use tonic::Status;
+use tokio::time::Instant;
+use tonic::{Code, Status};
 
 /// How many different failure texts are told apart; further ones are counted together.
 const FAILURE_TEXTS_MAX: usize = 64;
@@ -108,6 +109,12 @@ impl Tally {
             Ok(()) => series[kind].latency.record(latency_ns),
             Err(status) => series[kind].failures.record(status),
         }
+    }
+
+    /// Counts a call that ends at this moment; gives the code of its failure.
+    pub(crate) fn record_since(&self, kind: usize, begin: Instant, outcome: Result<(), Status>) -> Result<(), Code> {
+        self.record(kind, begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
+        outcome.map_err(|status| status.code())
     }
 
     /// How many calls succeeded and how many failed so far.

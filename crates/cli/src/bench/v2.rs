@@ -5,7 +5,7 @@
 
 use super::answers::within;
 use super::arguments::{Access, Load, V2Call, Work};
-use super::caller::{Shared, kinds, record, rest_after};
+use super::caller::{Shared, kinds, rest_after};
 use super::connect::tls_of;
 use super::exchange::Exchange;
 use super::schedule::{Schedule, Slot};
@@ -103,7 +103,7 @@ impl V2Caller {
             if outcome.as_ref().is_err_and(|status| status.code() != REFUSED) {
                 self.exchange = None;
             }
-            rest_after(record(&self.tally, 0, slot.begin, outcome)).await;
+            rest_after(self.tally.record_since(0, slot.begin, outcome)).await;
         }
     }
 
