@@ -43,10 +43,10 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// What encrypted connections are made with; `None`: nothing was said about them.
-pub(crate) fn tls_of(access: &Access) -> anyhow::Result<Option<Tls>> {
-    let read = || Tls::read(&access.files).map_err(|reason| anyhow!("{reason}"));
-    access.files.are_given().then(read).transpose()
+/// Where the endpoints are, and what encrypted connections to them are made with.
+pub(crate) fn route(endpoints: &[String], access: &Access) -> anyhow::Result<Route> {
+    let tls = access.files.are_given().then(|| Tls::read(&access.files)).transpose();
+    tls.and_then(|tls| Route::read(endpoints, tls.as_ref())).map_err(|reason| anyhow!("{reason}"))
 }
 
 /// Opens `number` connections, spread over the endpoints in turn.
@@ -56,8 +56,7 @@ pub(crate) async fn connect(
     number: usize,
     timeout: Duration,
 ) -> anyhow::Result<Vec<Connection>> {
-    let tls = tls_of(access)?;
-    let route = Route::read(endpoints, tls.as_ref()).map_err(|reason| anyhow!("{reason}"))?;
+    let route = route(endpoints, access)?;
     let mut connections = Vec::with_capacity(number);
     for (target, url) in route.targets.iter().zip(endpoints).cycle().take(number) {
         let channel = connect_to(target, route.tls.as_ref(), None, timeout).await;

@@ -4,6 +4,7 @@
 //! the options, the seed and `n`, whatever client makes the call and when.
 
 use bytes::Bytes;
+use quorate_store::range::prefix_end;
 
 /// Values are slices of this many random bytes, from a place that differs from call to call: each put costs no copy,
 /// and no server gains by recognising a value.
@@ -87,10 +88,7 @@ impl Payload {
     /// The range of all keys with the prefix: the first key and the one after the last.
     pub(crate) fn prefix_range(&self) -> (Bytes, Bytes) {
         let prefix = self.shape.key_prefix.as_bytes();
-        let mut end = prefix.to_vec();
-        // UTF-8 has no byte 0xff, so the last byte can always be raised.
-        *end.last_mut().expect("the prefix is not empty") += 1;
-        (Bytes::copy_from_slice(prefix), end.into())
+        (Bytes::copy_from_slice(prefix), prefix_end(prefix).into())
     }
 
     /// The value that call `number` writes.

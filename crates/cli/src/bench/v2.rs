@@ -6,11 +6,11 @@
 use super::answers::within;
 use super::arguments::{Access, Load, V2Call, Work};
 use super::caller::{Shared, kinds, rest_after};
-use super::connect::tls_of;
+use super::connect::route;
 use super::exchange::Exchange;
 use super::schedule::{Schedule, Slot};
 use super::tally::Tally;
-use crate::ctl::client::{Route, Target, Tls, dial_for_http1};
+use crate::ctl::client::{Target, Tls, dial_for_http1};
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -79,8 +79,7 @@ pub(crate) async fn v2_callers(
 }
 
 fn lines(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Line>>> {
-    let tls = tls_of(access)?;
-    let route = Route::read(endpoints, tls.as_ref()).map_err(|reason| anyhow!("{reason}"))?;
+    let route = route(endpoints, access)?;
     let tls = route.tls.as_ref().map(Tls::for_http1);
     let authorization = match &access.user {
         Some((name, password)) => {

@@ -42,17 +42,6 @@ pub(crate) enum Chore {
     Restart,
 }
 
-impl Chore {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Snapshot => "snapshot",
-            Self::CatchUp => "catch-up",
-            Self::Compaction => "compaction",
-            Self::Restart => "restart",
-        }
-    }
-}
-
 #[derive(Args, Clone, Debug)]
 pub(crate) struct BulkArguments {
     /// What to measure

@@ -8,6 +8,7 @@ use crate::bench::progress::Progress;
 use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
 use anyhow::Context;
+use clap::ValueEnum;
 use quorate_text::counted;
 use serde_json::{Value, json};
 
@@ -31,7 +32,8 @@ pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Foun
         }
     }
     let value_size = plan.load.shape.value_size;
-    let caption = format!("{}: {}, values of {value_size} bytes", plan.chore.name(), counted(plan.keys, "key"));
+    let chore = plan.chore.to_possible_value().expect("every chore has a name");
+    let caption = format!("{}: {}, values of {value_size} bytes", chore.get_name(), counted(plan.keys, "key"));
     Ok(Found { caption, names, runs })
 }
 

@@ -107,12 +107,7 @@ async fn defragment(settings: &Arc<Settings>) -> Result<(), Failure> {
 fn random_key(prefix: &[u8], length: usize) -> Bytes {
     let mut key = prefix.to_vec();
     // The number's varint, as etcdctl writes it; the rest is zero.
-    let mut rest = rand::random::<u64>() & !1;
-    while rest >= 0x80 {
-        key.push((rest & 0x7f) as u8 | 0x80);
-        rest >>= 7;
-    }
-    key.push(rest as u8);
+    prost::encoding::encode_varint(rand::random::<u64>() & !1, &mut key);
     key.resize(prefix.len() + length, 0);
     key.into()
 }
