@@ -3,19 +3,17 @@
 //! Owns their processes and their folder. Invariant: both are gone when this process ends, unless it is killed itself.
 
 use crate::child::{status_text, terminate};
-use anyhow::Context;
+use crate::ctl::interrupt::Interrupt;
+use crate::loopback::{Seat, seats};
+use anyhow::{Context, anyhow};
 use std::fs::File;
 use std::future::poll_fn;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
 use std::task::Poll;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const HELP: &str = "Runs three members on this machine until Ctrl-C, with their data in a temporary folder.
@@ -79,35 +77,17 @@ impl Drop for Folder {
 
 /// A member, which may be away.
 struct Member {
-    name: String,
-    client_port: u16,
-    peer_port: u16,
+    seat: Seat,
     process: Option<Child>,
     /// When it comes back.
     returns: Instant,
 }
 
 impl Member {
-    fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.client_port)
-    }
-
-    fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
-    }
-
-    fn start(&mut self, folder: &Path, cluster: &str) -> anyhow::Result<()> {
-        let client_url = format!("http://{}", self.address());
-        let log = File::options().create(true).append(true).open(folder.join(format!("{}.log", self.name)))?;
+    fn start(&mut self, folder: &Path, cluster: &[Seat]) -> anyhow::Result<()> {
+        let log = File::options().create(true).append(true).open(folder.join(format!("{}.log", self.seat.name)))?;
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("server").arg("--data-dir").arg(folder.join(&self.name)).args([
-            format!("--name={}", self.name),
-            format!("--listen-client-urls={client_url}"),
-            format!("--advertise-client-urls={client_url}"),
-            format!("--listen-peer-urls={}", self.peer_url()),
-            format!("--initial-advertise-peer-urls={}", self.peer_url()),
-            format!("--initial-cluster={cluster}"),
-        ]);
+        command.arg("server").args(self.seat.flags(cluster, folder));
         // Settings of another server must not reach these.
         for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {
             command.env_remove(variable);
@@ -121,44 +101,26 @@ impl Member {
 
     /// Whether it serves clients.
     async fn is_ready(&self) -> bool {
-        let asked = async {
-            let mut connection = TcpStream::connect(self.address()).await?;
-            connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").await?;
-            let mut answer = Vec::new();
-            connection.read_to_end(&mut answer).await?;
-            std::io::Result::Ok(answer)
-        };
-        timeout(START_LIMIT, asked)
-            .await
-            .is_ok_and(|answer| answer.is_ok_and(|answer| answer.starts_with(b"HTTP/1.1 200")))
+        let answer = timeout(START_LIMIT, self.seat.get("/readyz")).await;
+        matches!(answer, Ok(Ok(answer)) if answer.starts_with(b"HTTP/1.1 200"))
     }
 
     async fn await_ready(&mut self) -> anyhow::Result<()> {
         let started = Instant::now();
         while !self.is_ready().await {
             let ended = self.process.as_mut().is_none_or(|process| !matches!(process.try_wait(), Ok(None)));
-            anyhow::ensure!(!ended && started.elapsed() < START_LIMIT, "{} does not start", self.name);
+            anyhow::ensure!(!ended && started.elapsed() < START_LIMIT, "{} does not start", self.seat.name);
             sleep(LOOK_PAUSE).await;
         }
         Ok(())
     }
 }
 
-/// A port that nobody has: the usual one, or any.
-fn free_port(usual: u16) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(("127.0.0.1", usual)).or_else(|_| TcpListener::bind(("127.0.0.1", 0))).context("no free port")
-}
-
 /// Three members that do not run yet.
 fn members() -> anyhow::Result<Vec<Member>> {
-    // All are taken before the first is given back, so that none is found twice.
-    let taken = CLIENT_PORTS.iter().map(|&port| Ok([free_port(port)?, free_port(port + 1)?]));
-    let taken = taken.collect::<anyhow::Result<Vec<_>>>()?;
-    let member = |(number, [client, peer]): (usize, &[TcpListener; 2])| {
-        let (client_port, peer_port) = (client.local_addr()?.port(), peer.local_addr()?.port());
-        Ok(Member { name: format!("m{}", number + 1), client_port, peer_port, process: None, returns: Instant::now() })
-    };
-    taken.iter().enumerate().map(member).collect()
+    let wishes = (1..).zip(CLIENT_PORTS).map(|(number, port)| (number, port, port + 1));
+    let seats = seats(wishes).context("no free port")?;
+    Ok(seats.into_iter().map(|seat| Member { seat, process: None, returns: Instant::now() }).collect())
 }
 
 /// Waits until one of the members ends: which, and how.
@@ -181,10 +143,10 @@ fn table(program: &str, members: &[Member]) -> String {
         "\nThree members run on this machine, until you press Ctrl-C:\n\n  name  process  clients          dashboard\n"
             .to_owned();
     for member in members {
-        let (address, id) = (member.address(), process_id(member));
-        text.push_str(&format!("  {:<4}  {id:<7}  {address:<15}  http://{address}/dashboard\n", member.name));
+        let (address, id) = (member.seat.address(), process_id(member));
+        text.push_str(&format!("  {:<4}  {id:<7}  {address:<15}  http://{address}/dashboard\n", member.seat.name));
     }
-    let endpoints = members.iter().map(Member::address).collect::<Vec<_>>().join(",");
+    let endpoints = members.iter().map(|member| member.seat.address()).collect::<Vec<_>>().join(",");
     text + &format!(
         "\nTry in another terminal:\n\n  export ETCDCTL_ENDPOINTS={endpoints}\n  {program} ctl put greeting hello\n  \
          {program} ctl top\n  kill -9 {}\n  {program} ctl get greeting\n\n",
@@ -197,14 +159,12 @@ fn process_id(member: &Member) -> u32 {
 }
 
 async fn run(program: &str) -> anyhow::Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminated = signal(SignalKind::terminate())?;
+    let mut interrupt = Interrupt::listen().map_err(|failure| anyhow!(failure.message))?;
     let folder = Folder::new()?;
     let mut members = members()?;
     let outcome = tokio::select! {
         outcome = demonstrate(program, &folder.0, &mut members) => outcome,
-        _ = interrupt.recv() => Ok(()),
-        _ = terminated.recv() => Ok(()),
+        () = interrupt.wait() => Ok(()),
     };
     let mut processes: Vec<Child> = members.into_iter().filter_map(|member| member.process).collect();
     processes.iter().for_each(terminate);
@@ -218,8 +178,7 @@ async fn run(program: &str) -> anyhow::Result<()> {
 
 /// Goes on until it is dropped.
 async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> anyhow::Result<()> {
-    let cluster =
-        members.iter().map(|member| format!("{}={}", member.name, member.peer_url())).collect::<Vec<_>>().join(",");
+    let cluster: Vec<Seat> = members.iter().map(|member| member.seat.clone()).collect();
     for member in &mut *members {
         member.start(folder, &cluster)?;
     }
@@ -240,7 +199,7 @@ async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> an
                 let member = &mut members[number];
                 (member.process, member.returns) = (None, Instant::now() + AWAY);
                 let how = status.map_or_else(|error| error.to_string(), status_text);
-                println!("{} ended ({how}). It comes back in {} seconds.", member.name, AWAY.as_secs());
+                println!("{} ended ({how}). It comes back in {} seconds.", member.seat.name, AWAY.as_secs());
                 match members.iter().filter(|member| member.process.is_some()).count() {
                     2 => println!("The other two are a majority: the cluster goes on."),
                     _ => println!("There is no majority: writes wait until another member is back."),
@@ -249,7 +208,7 @@ async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> an
             () = returns => {
                 for member in members.iter_mut().filter(|member| member.process.is_none() && member.returns <= Instant::now()) {
                     member.start(folder, &cluster)?;
-                    println!("{} is back as process {}.", member.name, process_id(member));
+                    println!("{} is back as process {}.", member.seat.name, process_id(member));
                 }
             }
         }

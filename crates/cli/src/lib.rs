@@ -11,6 +11,7 @@ mod child;
 mod command_line;
 pub mod ctl;
 pub mod demo;
+mod loopback;
 mod new_member;
 mod point;
 mod progress;

@@ -1,20 +1,19 @@
 //! A fresh cluster of one server program on loopback.
 //!
-//! It owns the processes, their ports and their folder. The invariant: when a [`Cluster`] is dropped its processes are
+//! It owns the processes and their folder. The invariant: when a [`Cluster`] is dropped its processes are
 //! killed and its folder is removed, on every way out.
 
 use super::process::{cpu_seconds, disk_bytes, forget_peak_memory, peak_memory_bytes, resident_bytes};
 use crate::bench::arguments::StartArguments;
 use crate::child::terminate;
+use crate::loopback::{Seat, seats};
 use anyhow::{Context, bail};
+use std::ffi::OsString;
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -27,8 +26,6 @@ const START_AGAIN_DEADLINE: Duration = Duration::from_secs(600);
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH_PERIOD: Duration = Duration::from_millis(20);
-/// The longest answer of `/health` that is read.
-const HEALTH_BYTES_MAX: u64 = 16 << 10;
 /// How much of a log is shown when a member does not start.
 const LOG_LINES_SHOWN: usize = 10;
 
@@ -46,7 +43,7 @@ pub(crate) struct Recipe {
 pub(crate) struct Cluster {
     recipe: Recipe,
     folder: PathBuf,
-    ports: Vec<Ports>,
+    seats: Vec<Seat>,
     members: Vec<Member>,
 }
 
@@ -54,16 +51,8 @@ pub(crate) struct Cluster {
 struct Member {
     process: Child,
     pid: u32,
-    client_port: u16,
-    data: PathBuf,
+    seat: Seat,
     log: PathBuf,
-}
-
-/// The ports of one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ports {
-    client: u16,
-    peer: u16,
 }
 
 impl Cluster {
@@ -77,8 +66,8 @@ impl Cluster {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = recipe.start.folder().join(format!("quorate-bench-{}-{number}", std::process::id()));
         std::fs::create_dir(&folder).with_context(|| format!("creating {}", folder.display()))?;
-        let ports = free_ports(recipe.members)?;
-        let mut cluster = Self { recipe: recipe.clone(), folder, ports, members: Vec::new() };
+        let seats = free_seats(recipe.members)?;
+        let mut cluster = Self { recipe: recipe.clone(), folder, seats, members: Vec::new() };
         for place in 0..recipe.members {
             let member = cluster.spawn(place)?;
             cluster.members.push(member);
@@ -104,9 +93,8 @@ impl Cluster {
     }
 
     fn spawn(&self, place: usize) -> anyhow::Result<Member> {
-        let Self { recipe, ports, .. } = self;
-        let data = self.folder.join(member_name(place));
-        let log = self.folder.join(format!("{}.log", member_name(place)));
+        let (recipe, seat) = (&self.recipe, self.seats[place].clone());
+        let log = self.folder.join(format!("{}.log", seat.name));
         let log_file = File::create(&log).with_context(|| format!("creating {}", log.display()))?;
         let error_file = log_file.try_clone().context("sharing the log file")?;
         let mut command = match &recipe.start.server_cpus {
@@ -118,7 +106,7 @@ impl Cluster {
             None => Command::new(&recipe.binary),
         };
         let process = command
-            .args(member_arguments(recipe, ports, place, &data))
+            .args(member_arguments(recipe, &self.seats, place, &self.folder))
             .stdin(Stdio::null())
             .stdout(log_file)
             .stderr(error_file)
@@ -128,12 +116,12 @@ impl Cluster {
             .spawn()
             .with_context(|| format!("starting {}", command.as_std().get_program().display()))?;
         let pid = process.id().context("the process that was just started has an id")?;
-        Ok(Member { process, pid, client_port: ports[place].client, data, log })
+        Ok(Member { process, pid, seat, log })
     }
 
     /// The client URLs of all members.
     pub(crate) fn endpoints(&self) -> Vec<String> {
-        self.members.iter().map(|member| format!("http://127.0.0.1:{}", member.client_port)).collect()
+        self.seats.iter().map(|seat| format!("http://{}", seat.address())).collect()
     }
 
     /// The CPU time of all members since they started.
@@ -158,7 +146,7 @@ impl Cluster {
 
     /// The disk space of the member with the largest.
     pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
-        largest(self.members.iter().map(|member| disk_bytes(&member.data)))
+        largest(self.members.iter().map(|member| disk_bytes(&self.folder.join(&member.seat.name))))
     }
 
     /// Asks all members to end, waits for them and kills those that do not.
@@ -211,7 +199,8 @@ impl Member {
                 bail!("{} ended with {status}; its log ends:\n{}", binary.display(), self.end_of_log());
             }
             // A member that is not up yet refuses, resets or says no: all of that means wait.
-            if let Ok(Ok(true)) = timeout(HEALTH_TIMEOUT, is_healthy(self.client_port)).await {
+            if matches!(timeout(HEALTH_TIMEOUT, self.seat.get("/health")).await, Ok(Ok(answer)) if says_healthy(&answer))
+            {
                 return Ok(());
             }
             if Instant::now() >= deadline {
@@ -235,51 +224,15 @@ fn largest(values: impl Iterator<Item = anyhow::Result<u64>>) -> anyhow::Result<
     values.into_iter().max().context("a cluster has members")
 }
 
-fn member_name(place: usize) -> String {
-    format!("m{place}")
-}
-
 /// The command line of one member. A program that is called `quorate` is told to be a server first.
-fn member_arguments(recipe: &Recipe, ports: &[Ports], place: usize, data: &Path) -> Vec<String> {
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let cluster: Vec<String> =
-        ports.iter().enumerate().map(|(place, ports)| format!("{}={}", member_name(place), url(ports.peer))).collect();
-    let flags = [
-        ("--name", member_name(place)),
-        ("--data-dir", data.display().to_string()),
-        ("--listen-client-urls", url(ports[place].client)),
-        ("--advertise-client-urls", url(ports[place].client)),
-        ("--listen-peer-urls", url(ports[place].peer)),
-        ("--initial-advertise-peer-urls", url(ports[place].peer)),
-        ("--initial-cluster", cluster.join(",")),
-    ];
-    let server = recipe.binary.file_name().is_some_and(|name| name == "quorate").then(|| "server".to_owned());
-    let flags = flags.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
-    server.into_iter().chain(flags).chain(recipe.start.server_arguments.iter().cloned()).collect()
+fn member_arguments(recipe: &Recipe, seats: &[Seat], place: usize, folder: &Path) -> Vec<OsString> {
+    let server = recipe.binary.file_name().is_some_and(|name| name == "quorate").then(|| "server".into());
+    let further = recipe.start.server_arguments.iter().map(OsString::from);
+    server.into_iter().chain(seats[place].flags(seats, folder)).chain(further).collect()
 }
 
-/// Ports that are free at this moment, all different.
-fn free_ports(members: usize) -> anyhow::Result<Vec<Ports>> {
-    // All listeners are held until all ports are known, or the system might give one twice.
-    let listeners: Vec<TcpListener> = (0..2 * members)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<_, _>>()
-        .context("looking for free ports on loopback")?;
-    let ports: Vec<u16> = listeners
-        .iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()))
-        .collect::<Result<_, _>>()
-        .context("looking for free ports on loopback")?;
-    Ok(ports.chunks_exact(2).map(|pair| Ports { client: pair[0], peer: pair[1] }).collect())
-}
-
-async fn is_healthy(port: u16) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
-    let request = format!("GET /health HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(HEALTH_BYTES_MAX).read_to_end(&mut answer).await?;
-    Ok(says_healthy(&answer))
+fn free_seats(members: usize) -> anyhow::Result<Vec<Seat>> {
+    seats((0..members).map(|place| (place, 0, 0))).context("looking for free ports on loopback")
 }
 
 fn says_healthy(answer: &[u8]) -> bool {

@@ -39,22 +39,24 @@ impl Drop for Folder {
 
 #[test]
 fn members_get_etcds_flags() {
-    let ports: Vec<Ports> = (0..3).map(|place| Ports { client: 10 + place, peer: 20 + place }).collect();
+    let seat = |place: u16| Seat { name: format!("m{place}"), client_port: 10 + place, peer_port: 20 + place };
+    let seats = [0, 1, 2].map(seat);
     let extra = ["--log-level=warn".to_owned()];
     let (binary, folder) = (Path::new("/bin/etcd"), Path::new("/f"));
-    let arguments = member_arguments(&recipe(binary, folder, &extra), &ports, 1, Path::new("/f/m1"));
+    let arguments = member_arguments(&recipe(binary, folder, &extra), &seats, 1, folder);
     let want = "--name m1 --data-dir /f/m1 --listen-client-urls http://127.0.0.1:11 \
         --advertise-client-urls http://127.0.0.1:11 --listen-peer-urls http://127.0.0.1:21 \
         --initial-advertise-peer-urls http://127.0.0.1:21 \
         --initial-cluster m0=http://127.0.0.1:20,m1=http://127.0.0.1:21,m2=http://127.0.0.1:22 --log-level=warn";
-    assert_eq!(arguments.join(" "), want);
-    let arguments = member_arguments(&recipe(Path::new("./quorate"), folder, &[]), &ports, 0, Path::new("/f/m0"));
+    assert_eq!(arguments.join(std::ffi::OsStr::new(" ")), want);
+    let arguments = member_arguments(&recipe(Path::new("./quorate"), folder, &[]), &seats, 0, folder);
     assert_eq!(arguments[..2], ["server", "--name"]);
 }
 
 #[test]
 fn ports_are_different() {
-    let mut ports: Vec<u16> = free_ports(3).unwrap().iter().flat_map(|ports| [ports.client, ports.peer]).collect();
+    let mut ports: Vec<u16> =
+        free_seats(3).unwrap().iter().flat_map(|seat| [seat.client_port, seat.peer_port]).collect();
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 6);

@@ -1,0 +1,73 @@
+//! The members of a cluster on this machine, as `demo` and `bench` start them.
+//!
+//! It owns their ports and the flags that join them; the processes are the caller's. The invariant: no two of the ports are equal.
+
+use std::ffi::OsString;
+use std::io;
+use std::net::TcpListener;
+use std::path::Path;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// The longest answer to [`Seat::get`] that is read.
+const ANSWER_BYTES_MAX: u64 = 16 << 10;
+
+/// The name and the ports of one member, which stay when its process is started again.
+#[derive(Clone, Debug)]
+pub(crate) struct Seat {
+    pub(crate) name: String,
+    pub(crate) client_port: u16,
+    pub(crate) peer_port: u16,
+}
+
+/// Seats with ports that are free at this moment. Each wish is the number in a name, a client port and a peer port; a port
+/// that is taken, or 0, is replaced by any other.
+pub(crate) fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<Seat>> {
+    // All listeners are held until all ports are known, or the system might give one twice.
+    let mut held = Vec::new();
+    let mut free = |wish: u16| {
+        let listener = TcpListener::bind(("127.0.0.1", wish)).or_else(|_| TcpListener::bind(("127.0.0.1", 0)))?;
+        let port = listener.local_addr().map(|address| address.port());
+        held.push(listener);
+        port
+    };
+    wishes
+        .map(|(number, client, peer)| {
+            Ok(Seat { name: format!("m{number}"), client_port: free(client)?, peer_port: free(peer)? })
+        })
+        .collect()
+}
+
+impl Seat {
+    /// Where clients find the member, as `host:port`.
+    pub(crate) fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.client_port)
+    }
+
+    /// The member's command line, with etcd's flags. Its data is in `folder`, under its name.
+    pub(crate) fn flags(&self, cluster: &[Self], folder: &Path) -> Vec<OsString> {
+        let url = |port: u16| format!("http://127.0.0.1:{port}");
+        let cluster: Vec<String> =
+            cluster.iter().map(|seat| format!("{}={}", seat.name, url(seat.peer_port))).collect();
+        let flags = [
+            ("--name", self.name.clone().into()),
+            ("--data-dir", folder.join(&self.name).into()),
+            ("--listen-client-urls", url(self.client_port).into()),
+            ("--advertise-client-urls", url(self.client_port).into()),
+            ("--listen-peer-urls", url(self.peer_port).into()),
+            ("--initial-advertise-peer-urls", url(self.peer_port).into()),
+            ("--initial-cluster", cluster.join(",").into()),
+        ];
+        flags.into_iter().flat_map(|(name, value)| [name.into(), value]).collect()
+    }
+
+    /// Asks the member for a page; the answer with its head.
+    pub(crate) async fn get(&self, path: &str) -> io::Result<Vec<u8>> {
+        let mut stream = TcpStream::connect(self.address()).await?;
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.address());
+        stream.write_all(request.as_bytes()).await?;
+        let mut answer = Vec::new();
+        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+        Ok(answer)
+    }
+}
