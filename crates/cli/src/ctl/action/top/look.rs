@@ -15,7 +15,7 @@ use tonic::codegen::http::{Request, StatusCode};
 use super::metrics::Metrics;
 use crate::ctl::action::alarm;
 use crate::ctl::client::Client;
-use crate::ctl::failure::{CallError, Failure, SERVER};
+use crate::ctl::failure::{Failure, SERVER};
 use crate::ctl::settings::Settings;
 
 /// Bytes of a page of metrics at the most.
@@ -72,27 +72,25 @@ impl Look {
         })
     }
 
+    /// What the members that answered say of themselves.
+    fn statuses(&self) -> impl Iterator<Item = &pb::StatusResponse> {
+        self.members.iter().filter_map(|look| look.status.as_ref().ok())
+    }
+
     /// The member that the newest term names as leader.
     pub(super) fn leader(&self) -> Option<u64> {
-        let known = self.members.iter().filter_map(|look| look.status.as_ref().ok());
-        let newest = known.filter(|status| status.leader != 0).max_by_key(|status| status.raft_term)?;
+        let newest = self.statuses().filter(|status| status.leader != 0).max_by_key(|status| status.raft_term)?;
         Some(newest.leader)
     }
 
     /// The highest index that anybody's log has.
     pub(super) fn last_index(&self) -> u64 {
-        self.members
-            .iter()
-            .filter_map(|look| look.status.as_ref().ok())
-            .map(|status| status.raft_index)
-            .max()
-            .unwrap_or(0)
+        self.statuses().map(|status| status.raft_index).max().unwrap_or(0)
     }
 
     /// The newest revision that anybody has.
     pub(super) fn revision(&self) -> i64 {
-        let known = self.members.iter().filter_map(|look| look.status.as_ref().ok());
-        known.filter_map(|status| status.header.as_ref()).map(|header| header.revision).max().unwrap_or(0)
+        self.statuses().filter_map(|status| status.header.as_ref()).map(|header| header.revision).max().unwrap_or(0)
     }
 }
 
@@ -116,23 +114,16 @@ async fn ask(
 ) -> Result<(pb::StatusResponse, Option<Metrics>), String> {
     let mut client = Client::of_endpoints(settings, endpoints).await.map_err(|failure| failure.message)?;
     let status = client.ask(pb::StatusRequest {}).await.map_err(|error| error.message)?;
-    let metrics = metrics(&mut client).await.unwrap_or_default();
-    Ok((status, metrics))
+    Ok((status, metrics(&mut client).await))
 }
 
 /// The metrics over the connection that the calls use; etcd serves them on another one only.
-async fn metrics(client: &mut Client) -> Result<Option<Metrics>, CallError> {
-    let mut channel = client.connection(client.command_deadline()).await?;
+async fn metrics(client: &mut Client) -> Option<Metrics> {
+    let mut channel = client.connection(client.command_deadline()).await.ok()?;
     let request = Request::get("/metrics").body(Body::empty()).expect("a valid request");
-    if std::future::poll_fn(|cx| GrpcService::<Body>::poll_ready(&mut channel, cx)).await.is_err() {
-        return Ok(None);
-    }
-    let Ok(response) = GrpcService::<Body>::call(&mut channel, request).await else { return Ok(None) };
-    if response.status() != StatusCode::OK {
-        return Ok(None);
-    }
-    let Ok(body) = http_body_util::Limited::new(response.into_body(), METRICS_BYTES_MAX).collect().await else {
-        return Ok(None);
-    };
-    Ok(std::str::from_utf8(&body.to_bytes()).ok().map(Metrics::parse))
+    std::future::poll_fn(|cx| GrpcService::<Body>::poll_ready(&mut channel, cx)).await.ok()?;
+    let response = GrpcService::<Body>::call(&mut channel, request).await;
+    let response = response.ok().filter(|response| response.status() == StatusCode::OK)?;
+    let body = http_body_util::Limited::new(response.into_body(), METRICS_BYTES_MAX).collect().await.ok()?;
+    std::str::from_utf8(&body.to_bytes()).ok().map(Metrics::parse)
 }
