@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 use crate::observer::{Change, Entry, Observer};
 use crate::store::Range;
+use crate::task::Task;
 
 /// The keys under a path as of a moment.
 #[derive(Clone, Debug, Default)]
@@ -36,8 +36,8 @@ pub struct View {
 /// # }
 /// ```
 pub struct Directory {
+    _task: Task,
     view: watch::Receiver<View>,
-    task: AbortHandle,
 }
 
 impl Namespace {
@@ -56,7 +56,7 @@ impl Namespace {
         // The observer's own reading knows the keys again, so that a compaction in between is bridged.
         let mut observer = Observer::start_after(self, Range::prefix(folder.as_bytes()), kvs.0, &kvs.1);
         let (sender, view) = watch::channel(View { entries: Arc::new(entries), is_connected: true, failure: None });
-        let task = tokio::spawn(async move {
+        let task = Task::spawn(async move {
             let mut connection = observer.connection();
             let failure = loop {
                 tokio::select! {
@@ -79,7 +79,7 @@ impl Namespace {
             sender.send_modify(|view| (view.is_connected, view.failure) = (false, Some(failure)));
             sender.closed().await;
         });
-        Ok(Directory { view, task: task.abort_handle() })
+        Ok(Directory { view, _task: task })
     }
 }
 
@@ -136,11 +136,5 @@ impl Directory {
     #[must_use]
     pub fn views(&self) -> tokio_stream::wrappers::WatchStream<View> {
         tokio_stream::wrappers::WatchStream::new(self.view.clone())
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

@@ -21,6 +21,7 @@ use crate::observer::Entry;
 use crate::resume::Resuming;
 use crate::session::{Session, SessionOptions};
 use crate::store::{Backoff, Range, revision_of};
+use crate::task::{Task, newest};
 
 /// An election, known by its path. Cheap to clone.
 ///
@@ -113,11 +114,11 @@ impl Election {
     pub fn observe(&self) -> LeaderStream {
         let (sender, newest) = watch::channel(None);
         let election = self.clone();
-        let task = tokio::spawn(async move {
+        let task = Task::spawn(async move {
             let error = election.follow(&sender).await;
             sender.send_replace(Some(Err(error)));
         });
-        LeaderStream { newest, task: task.abort_handle() }
+        LeaderStream { newest, _task: task }
     }
 
     /// The prefix of all candidates' keys.
@@ -161,8 +162,8 @@ impl Election {
 
 /// The leaders of an election, the newest only. Dropping it ends it.
 pub struct LeaderStream {
+    _task: Task,
     newest: watch::Receiver<Option<Result<Option<Leader>>>>,
-    task: tokio::task::AbortHandle,
 }
 
 impl LeaderStream {
@@ -171,18 +172,7 @@ impl LeaderStream {
     /// # Errors
     /// The store refuses; nothing new comes after that.
     pub async fn next(&mut self) -> Result<Option<Leader>> {
-        loop {
-            self.newest.changed().await.map_err(|_| Error::Stopped)?;
-            if let Some(newest) = self.newest.borrow_and_update().clone() {
-                return newest;
-            }
-        }
-    }
-}
-
-impl Drop for LeaderStream {
-    fn drop(&mut self) {
-        self.task.abort();
+        newest(&mut self.newest).await?
     }
 }
 

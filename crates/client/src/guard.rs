@@ -8,22 +8,22 @@ use std::future::Future;
 
 use etcd_client::{Compare, CompareOp, EventType, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
 use crate::resume::{Batch, Resuming};
 use crate::session::Session;
-use crate::store::{Range, revision_of};
+use crate::store::{Range, Store, revision_of};
+use crate::task::Task;
 
 /// A lock, a permit or a leadership that is held. Dropping it releases it in the background; [`Guard::release`] waits for
 /// it and reports.
 pub struct Guard {
+    watcher: Task,
     claim: Claim,
     namespace: Namespace,
     gone: watch::Receiver<bool>,
-    watcher: AbortHandle,
 }
 
 /// The proof of a claim, to give to another process or to keep beside data: a key and the revision that created it. Tokens
@@ -50,8 +50,9 @@ impl Guard {
     pub(crate) fn acquired(claim: Claim, namespace: &Namespace, seen: i64) -> Result<Self> {
         claim.session.check()?;
         let (sender, gone) = watch::channel(false);
-        let watcher =
-            claim.session.runtime().spawn(watch_own_key(Watched::of(&claim), seen + 1, sender)).abort_handle();
+        // The task gets no claim, which would then never be dropped.
+        let watching = watch_own_key(claim.session.store().clone(), claim.key.clone(), claim.token, seen + 1, sender);
+        let watcher = Task::spawn_on(claim.session.runtime(), watching);
         Ok(Self { claim, namespace: namespace.clone(), gone, watcher })
     }
 
@@ -175,12 +176,6 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.watcher.abort();
-    }
-}
-
 impl fmt::Debug for Guard {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let held = self.is_held();
@@ -188,29 +183,16 @@ impl fmt::Debug for Guard {
     }
 }
 
-/// What the watching task needs; not the claim itself, which would then never be dropped.
-struct Watched {
-    store: crate::store::Store,
-    key: Vec<u8>,
-    token: i64,
-}
-
-impl Watched {
-    fn of(claim: &Claim) -> Self {
-        Self { store: claim.session.store().clone(), key: claim.key.clone(), token: claim.token }
-    }
-}
-
 /// Reports the deletion of the claim's key by anybody: an operator, or a revocation of the lease.
-async fn watch_own_key(watched: Watched, from: i64, gone: watch::Sender<bool>) {
-    let mut watch = Resuming::new(watched.store.clone(), Range::key(watched.key.clone()), from);
+async fn watch_own_key(store: Store, key: Vec<u8>, token: i64, from: i64, gone: watch::Sender<bool>) {
+    let mut watch = Resuming::new(store.clone(), Range::key(key.clone()), from);
     loop {
         let is_gone = match watch.next().await {
             Ok(Batch::Events(events)) => events.iter().any(|event| event.event_type() == EventType::Delete),
-            Ok(Batch::Compacted) => match watched.store.get(&watched.key, etcd_client::GetOptions::new()).await {
+            Ok(Batch::Compacted) => match store.get(&key, etcd_client::GetOptions::new()).await {
                 Ok(got) => {
                     watch.restart(revision_of(got.header()) + 1);
-                    got.kvs().first().is_none_or(|kv| kv.create_revision() != watched.token)
+                    got.kvs().first().is_none_or(|kv| kv.create_revision() != token)
                 }
                 // No right to read: the session's end is still seen.
                 Err(_) => return std::future::pending().await,

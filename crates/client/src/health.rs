@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::error::{Error, Result};
+use crate::task::{Task, newest};
 
 /// How long a member may take to answer, if nothing else is said.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
@@ -132,7 +133,7 @@ impl HealthMonitor {
     pub fn every(&self, interval: Duration) -> HealthStream {
         let (sender, newest) = watch::channel(None);
         let monitor = self.clone();
-        let task = tokio::spawn(async move {
+        let task = Task::spawn(async move {
             let mut ticks = tokio::time::interval(interval.max(Duration::from_millis(1)));
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
@@ -140,14 +141,14 @@ impl HealthMonitor {
                 sender.send_replace(Some(monitor.check().await));
             }
         });
-        HealthStream { newest, task: task.abort_handle() }
+        HealthStream { newest, _task: task }
     }
 }
 
 /// The answers of a cluster that is asked at an interval. Dropping it ends the asking.
 pub struct HealthStream {
+    _task: Task,
     newest: watch::Receiver<Option<ClusterHealth>>,
-    task: AbortHandle,
 }
 
 impl HealthStream {
@@ -156,12 +157,7 @@ impl HealthStream {
     /// # Errors
     /// The asking ended with its runtime.
     pub async fn next(&mut self) -> Result<ClusterHealth> {
-        loop {
-            self.newest.changed().await.map_err(|_| Error::Stopped)?;
-            if let Some(newest) = self.newest.borrow_and_update().clone() {
-                return Ok(newest);
-            }
-        }
+        newest(&mut self.newest).await
     }
 
     /// The next answer with another state than this one.
@@ -175,12 +171,6 @@ impl HealthStream {
                 return Ok(health);
             }
         }
-    }
-}
-
-impl Drop for HealthStream {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

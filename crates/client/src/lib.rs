@@ -44,6 +44,7 @@ mod semaphore;
 mod session;
 mod stm;
 mod store;
+mod task;
 
 pub use etcd_client;
 

@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
 
 use crate::batch::{Change as Write, write};
 use crate::error::{Error, Result};
@@ -17,6 +16,7 @@ use crate::namespace::Namespace;
 use crate::observer::{Change, Observer};
 use crate::same_cluster::is_same_cluster;
 use crate::store::{Range, Store};
+use crate::task::Task;
 
 /// How a mirror treats its destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,8 @@ pub struct MirrorProgress {
 /// # }
 /// ```
 pub struct Mirror {
+    _task: Task,
     progress: watch::Receiver<MirrorProgress>,
-    task: AbortHandle,
 }
 
 impl Namespace {
@@ -70,12 +70,12 @@ impl Namespace {
             is_one_cluster: false,
             progress: sender,
         };
-        let task = tokio::spawn(async move {
+        let task = Task::spawn(async move {
             let Err(error) = copying.run().await;
             copying.progress.send_modify(|progress| progress.failure = Some(error));
             copying.progress.closed().await;
         });
-        Ok(Mirror { progress, task: task.abort_handle() })
+        Ok(Mirror { progress, _task: task })
     }
 }
 
@@ -97,12 +97,6 @@ impl Mirror {
             Some(error) => Err(error.clone()),
             None => Ok(()),
         }
-    }
-}
-
-impl Drop for Mirror {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

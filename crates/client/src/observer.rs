@@ -12,13 +12,13 @@ use std::task::{Context, Poll};
 
 use etcd_client::{Event, EventType, KeyValue};
 use tokio::sync::{mpsc, watch};
-use tokio::task::AbortHandle;
 use tokio_stream::Stream;
 
 use crate::error::{Error, Result, is_compacted};
 use crate::namespace::Namespace;
 use crate::resume::{Batch, Resuming};
 use crate::store::{Range, Store, revision_of};
+use crate::task::Task;
 
 /// The batches of whole revisions that may wait for a slow reader; then the store's own queue grows.
 const BATCHES_WAITING_MAX: usize = 8;
@@ -114,12 +114,12 @@ pub enum Change {
 /// # }
 /// ```
 pub struct Observer {
+    _task: Task,
     batches: mpsc::Receiver<Result<Vec<Change>>>,
     /// What is left of the batch that is being read.
     rest: std::vec::IntoIter<Change>,
     connected: watch::Receiver<bool>,
     revision: i64,
-    task: AbortHandle,
 }
 
 impl Namespace {
@@ -194,8 +194,8 @@ impl Observer {
         let watch = Resuming::new(store.clone(), range.clone(), revision + 1);
         let connected = watch.connected();
         let observation = Observation { namespace: namespace.clone(), store, range, known, watch, batches: sender };
-        let task = tokio::spawn(observation.run(first)).abort_handle();
-        Self { batches, rest: Vec::new().into_iter(), connected, revision, task }
+        let task = Task::spawn(observation.run(first));
+        Self { batches, rest: Vec::new().into_iter(), connected, revision, _task: task }
     }
 
     /// The next change; none after an error. Dropping the future loses nothing.
@@ -244,12 +244,6 @@ impl Stream for Observer {
                 None => return Poll::Ready(None),
             }
         }
-    }
-}
-
-impl Drop for Observer {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
