@@ -1,11 +1,12 @@
 //! A barrier: closed while a key exists. The key and its meaning are those of Go's `recipe.Barrier`.
 
-use etcd_client::{Compare, CompareOp, EventType, GetOptions, Txn, TxnOp};
+use etcd_client::{EventType, GetOptions, Txn, TxnOp};
 
 use crate::claim::changed;
 use crate::error::Result;
 use crate::namespace::Namespace;
 use crate::store::{Range, revision_of};
+use crate::txn::absent;
 
 /// A barrier, known by its path. Cheap to clone.
 ///
@@ -42,8 +43,7 @@ impl Barrier {
     /// # Errors
     /// No member answers; the store refuses.
     pub async fn close(&self) -> Result<()> {
-        let absent = Compare::create_revision(self.key.as_bytes(), CompareOp::Equal, 0);
-        let txn = Txn::new().when([absent]).and_then([TxnOp::put(self.key.as_bytes(), "", None)]);
+        let txn = Txn::new().when([absent(self.key.as_bytes())]).and_then([TxnOp::put(self.key.as_bytes(), "", None)]);
         self.namespace.store().commit(txn).await.map(|_| ())
     }
 

@@ -2,10 +2,11 @@
 //!
 //! It owns how much a transaction holds: what etcd takes by default, and less where the store says so.
 
-use etcd_client::{Txn, TxnOp};
+use etcd_client::Txn;
 
 use crate::error::{Error, Result, is_too_much};
 use crate::store::Store;
+use crate::txn::set;
 
 /// The changes in one transaction; etcd takes 128 at the most.
 const CHANGES_AT_ONCE: usize = 100;
@@ -24,11 +25,7 @@ pub(crate) async fn write(store: &Store, changes: &[Change]) -> Result<()> {
     let mut waiting = cut(changes);
     waiting.reverse();
     while let Some(changes) = waiting.pop() {
-        let operations = changes.iter().cloned().map(|(key, value)| match value {
-            Some(value) => TxnOp::put(key, value, None),
-            None => TxnOp::delete(key, None),
-        });
-        match store.commit(Txn::new().and_then(operations.collect::<Vec<_>>())).await {
+        match store.commit(Txn::new().and_then(changes.iter().cloned().map(set).collect::<Vec<_>>())).await {
             // Its members were started with lower bounds.
             Err(Error::Refused(cause)) if changes.len() > 1 && is_too_much(&cause) => {
                 let (first, rest) = changes.split_at(changes.len() / 2);

@@ -8,9 +8,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use etcd_client::{
-    Compare, CompareOp, EventType, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
-};
+use etcd_client::{Compare, EventType, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
 use tokio::sync::oneshot;
 
 use crate::claims::Ticket;
@@ -18,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::resume::{Batch, Resuming};
 use crate::session::Session;
 use crate::store::{Range, Store, revision_of};
+use crate::txn::{absent, by_creation, created_at, found_first};
 
 /// A key that this session created.
 pub(crate) struct Claim {
@@ -90,7 +89,7 @@ impl Claim {
 
     /// The comparison that holds while the claim does.
     pub(crate) fn compare(&self) -> Compare {
-        Compare::create_revision(self.key.clone(), CompareOp::Equal, self.token)
+        created_at(self.key.clone(), self.token)
     }
 
     /// Whether it was given up here.
@@ -109,28 +108,23 @@ impl Claim {
         }
     }
 
-    /// Runs operations in the store if the claim holds there. They may be repeated.
-    pub(crate) async fn fenced(&self, operations: Vec<TxnOp>) -> Result<(i64, Vec<TxnOpResponse>)> {
-        let txn = Txn::new().when([self.compare()]).and_then(operations);
+    /// Runs an operation in the store if the claim holds there. It may be repeated. Gives the revision and the keys that it read.
+    pub(crate) async fn fenced(&self, operation: TxnOp) -> Result<(i64, Vec<KeyValue>)> {
+        let txn = Txn::new().when([self.compare()]).and_then([operation]);
         let response = self.session.unless_lost(self.session.store().commit(txn)).await?;
         if !response.succeeded() {
             return Err(self.not_held());
         }
-        Ok((revision_of(response.header()), response.op_responses()))
+        Ok((revision_of(response.header()), found_first(&response).unwrap_or_default()))
     }
 
     /// Waits until no older claim is under the prefix; gives the revision at which that was seen.
     pub(crate) async fn first(&self, folder: &str) -> Result<i64> {
-        let older = GetOptions::new()
-            .with_prefix()
-            .with_keys_only()
-            .with_max_create_revision(self.token - 1)
-            .with_sort(SortTarget::Create, SortOrder::Descend)
-            .with_limit(1);
+        let older = by_creation(SortOrder::Descend).with_max_create_revision(self.token - 1).with_limit(1);
         loop {
-            let (revision, answers) = self.fenced(vec![TxnOp::get(folder, Some(older.clone()))]).await?;
-            let Some(before) = first_key(&answers) else { return Ok(revision) };
-            let wait = deleted(self, Range::key(before), revision + 1);
+            let (revision, found) = self.fenced(TxnOp::get(folder, Some(older.clone()))).await?;
+            let Some(before) = found.first() else { return Ok(revision) };
+            let wait = deleted(self, Range::key(before.key()), revision + 1);
             self.session.unless_lost(wait).await?;
         }
     }
@@ -194,7 +188,7 @@ async fn write(
     mut conditions: Vec<Compare>,
     ticket: Ticket,
 ) -> Result<std::result::Result<Claim, Option<i64>>> {
-    conditions.push(Compare::create_revision(key.clone(), CompareOp::Equal, 0));
+    conditions.push(absent(key.clone()));
     let put = TxnOp::put(key.clone(), value, Some(PutOptions::new().with_lease(session.lease())));
     let txn = Txn::new().when(conditions).and_then([put]).or_else([TxnOp::get(key.clone(), None)]);
     let written = session.unless_lost(session.store().commit(txn)).await;
@@ -204,12 +198,9 @@ async fn write(
         }
         // With our lease it is ours, written by an earlier try whose answer was lost: the session's list of claims keeps
         // any other claim of it away.
-        match response.op_responses().into_iter().next() {
-            Some(TxnOpResponse::Get(got)) => match got.kvs().first() {
-                Some(kv) if kv.lease() == session.lease() => Ok(kv.create_revision()),
-                other => Err(other.map(|kv| kv.lease())),
-            },
-            _ => Err(None),
+        match found_first(&response).unwrap_or_default().first() {
+            Some(kv) if kv.lease() == session.lease() => Ok(kv.create_revision()),
+            other => Err(other.map(KeyValue::lease)),
         }
     });
     match token {
@@ -226,8 +217,7 @@ async fn write(
 }
 
 async fn delete(session: &Session, key: Vec<u8>, token: i64, ticket: Ticket) -> Result<()> {
-    let ours = Compare::create_revision(key.clone(), CompareOp::Equal, token);
-    let txn = Txn::new().when([ours]).and_then([TxnOp::delete(key.clone(), None)]);
+    let txn = Txn::new().when([created_at(key.clone(), token)]).and_then([TxnOp::delete(key.clone(), None)]);
     let deleted = session.unless_lost(session.store().commit(txn)).await;
     session.claims().end(&key, ticket);
     match deleted {
@@ -252,14 +242,6 @@ pub(crate) async fn changed(store: &Store, range: Range, from: i64, wanted: impl
             Batch::Events(events) if events.iter().any(|event| wanted(event.event_type())) => return Ok(()),
             Batch::Events(_) => {}
         }
-    }
-}
-
-/// The first key in the first answer.
-pub(crate) fn first_key(answers: &[TxnOpResponse]) -> Option<Vec<u8>> {
-    match answers.first() {
-        Some(TxnOpResponse::Get(got)) => got.kvs().first().map(|kv| kv.key().to_vec()),
-        _ => None,
     }
 }
 

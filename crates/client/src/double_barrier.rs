@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{KeyValue, SortOrder, Txn, TxnOp};
 
 use crate::claim::{Claim, changed};
 use crate::error::{Error, Result};
-use crate::guard::Fence;
 use crate::namespace::Namespace;
 use crate::session::Session;
 use crate::store::{Range, Store, revision_of};
+use crate::txn::{absent, by_creation, created_at, found};
 
 /// The most who can enter together: a transaction compares each, and etcd bounds its size.
 const COUNT_MAX: u32 = 100;
@@ -125,27 +125,22 @@ impl DoubleBarrier {
     }
 
     async fn look(&self, store: &Store) -> Result<Seen> {
-        let oldest_first =
-            GetOptions::new().with_prefix().with_keys_only().with_sort(SortTarget::Create, SortOrder::Ascend);
-        let reads = [TxnOp::get(self.round(), None), TxnOp::get(self.waiters(), Some(oldest_first))];
+        let reads = [TxnOp::get(self.round(), None), TxnOp::get(self.waiters(), Some(by_creation(SortOrder::Ascend)))];
         let response = store.commit(Txn::new().and_then(reads)).await?;
         let revision = revision_of(response.header());
-        let mut found = response.op_responses().into_iter().map(|answer| match answer {
-            TxnOpResponse::Get(mut got) => got.take_kvs(),
-            _ => Vec::new(),
-        });
-        let round = found.next().unwrap_or_default().first().map(Round::of).transpose()?;
-        let waiters = found.next().unwrap_or_default();
+        let mut answers = response.op_responses().into_iter().map(found);
+        let round = answers.next().flatten().unwrap_or_default().first().map(Round::of).transpose()?;
+        let waiters = answers.next().flatten().unwrap_or_default();
         let waiters = waiters.iter().map(|kv| (kv.key().to_vec(), kv.create_revision())).collect();
         Ok(Seen { revision, round, waiters })
     }
 
     /// Makes these a round, if all of them still wait and there is none. Anybody may do it, any number of times.
     async fn begin(&self, store: &Store, members: &[(Vec<u8>, i64)]) -> Result<()> {
-        let mut conditions = vec![Compare::create_revision(self.round(), CompareOp::Equal, 0)];
+        let mut conditions = vec![absent(self.round())];
         let mut named = BTreeMap::new();
         for (key, token) in members {
-            conditions.push(Compare::create_revision(key.clone(), CompareOp::Equal, *token));
+            conditions.push(created_at(key.clone(), *token));
             named.insert(String::from_utf8_lossy(key).into_owned(), *token);
         }
         let value = serde_json::json!(named).to_string();
@@ -158,8 +153,8 @@ impl DoubleBarrier {
         if seen.waiters.iter().any(|(key, token)| round.names(key, *token)) {
             return Ok(false);
         }
-        let fence = Fence { key: self.round(), token: round.created };
-        let txn = Txn::new().when([fence.compare()]).and_then([TxnOp::delete(self.round(), None)]);
+        let txn =
+            Txn::new().when([created_at(self.round(), round.created)]).and_then([TxnOp::delete(self.round(), None)]);
         store.commit(txn).await.map(|_| true)
     }
 }

@@ -14,6 +14,7 @@ use crate::namespace::Namespace;
 use crate::resume::{Batch, Resuming};
 use crate::session::{Session, SessionOptions};
 use crate::store::{Backoff, Range, revision_of};
+use crate::txn::{absent, found};
 
 /// A key of a session. Dropping it deletes the key in the background.
 ///
@@ -151,11 +152,10 @@ enum Placed {
 async fn place(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -> Result<Placed> {
     let put = TxnOp::put(key, value, Some(PutOptions::new().with_lease(session.lease())));
     let ours = Compare::lease(key, CompareOp::Equal, session.lease());
-    let absent = Compare::create_revision(key, CompareOp::Equal, 0);
     // A try that is repeated finds the key to be ours, and writes the same again.
     let otherwise = match placing {
         Placing::IfAbsent => {
-            TxnOp::txn(Txn::new().when([absent]).and_then([put.clone()]).or_else([TxnOp::get(key, None)]))
+            TxnOp::txn(Txn::new().when([absent(key)]).and_then([put.clone()]).or_else([TxnOp::get(key, None)]))
         }
         Placing::IfOurs => TxnOp::get(key, None),
         Placing::TakingOver => put.clone(),
@@ -167,11 +167,9 @@ async fn place(session: &Session, key: &str, value: Vec<u8>, placing: Placing) -
     if let Some(TxnOpResponse::Txn(inner)) = answer {
         answer = inner.op_responses().into_iter().next();
     }
-    Ok(match answer {
-        Some(TxnOpResponse::Get(got)) => {
-            Placed::Taken { by_lease: got.kvs().first().map_or(0, |kv| kv.lease()), revision }
-        }
-        _ => Placed::Ours { revision },
+    Ok(match answer.and_then(found) {
+        Some(found) => Placed::Taken { by_lease: found.first().map_or(0, |kv| kv.lease()), revision },
+        None => Placed::Ours { revision },
     })
 }
 

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::future::Future;
 
-use etcd_client::{Compare, CompareOp, EventType, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{Compare, EventType, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::watch;
 
 use crate::claim::Claim;
@@ -16,6 +16,7 @@ use crate::resume::{Batch, Resuming};
 use crate::session::Session;
 use crate::store::{Range, Store, revision_of};
 use crate::task::Task;
+use crate::txn::created_at;
 
 /// A lock, a permit or a leadership that is held. Dropping it releases it in the background; [`Guard::release`] waits for
 /// it and reports.
@@ -40,7 +41,7 @@ impl Fence {
     /// The comparison that holds while the claim does, for a transaction of one's own.
     #[must_use]
     pub fn compare(&self) -> Compare {
-        Compare::create_revision(self.key.as_bytes(), CompareOp::Equal, self.token)
+        created_at(self.key.as_bytes(), self.token)
     }
 }
 
@@ -121,7 +122,7 @@ impl Guard {
     pub async fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> Result<i64> {
         self.check()?;
         let put = TxnOp::put(self.namespace.key(path)?, value, None);
-        Ok(self.claim.fenced(vec![put]).await?.0)
+        Ok(self.claim.fenced(put).await?.0)
     }
 
     /// Deletes a key of the namespace, if this is still held in the store. Gives the revision.
@@ -131,7 +132,7 @@ impl Guard {
     pub async fn delete(&self, path: &str) -> Result<i64> {
         self.check()?;
         let delete = TxnOp::delete(self.namespace.key(path)?, None);
-        Ok(self.claim.fenced(vec![delete]).await?.0)
+        Ok(self.claim.fenced(delete).await?.0)
     }
 
     /// Runs a transaction, if this is still held in the store. Its keys are whole keys: [`Namespace::key`] makes them.
@@ -172,7 +173,7 @@ impl Guard {
     pub(crate) async fn set_value(&self, value: Vec<u8>) -> Result<i64> {
         self.check()?;
         let options = PutOptions::new().with_lease(self.claim.session.lease());
-        Ok(self.claim.fenced(vec![TxnOp::put(self.claim.key.clone(), value, Some(options))]).await?.0)
+        Ok(self.claim.fenced(TxnOp::put(self.claim.key.clone(), value, Some(options))).await?.0)
     }
 }
 

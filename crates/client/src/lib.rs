@@ -45,6 +45,7 @@ mod session;
 mod stm;
 mod store;
 mod task;
+mod txn;
 
 pub use etcd_client;
 

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use crate::claim::{Claim, first_key};
+use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::namespace::Namespace;
 use crate::session::Session;
+use crate::txn::by_creation;
 
-use etcd_client::{GetOptions, SortOrder, SortTarget, TxnOp};
+use etcd_client::{SortOrder, TxnOp};
 
 /// A lock, known by its path. Cheap to clone.
 ///
@@ -70,13 +71,9 @@ impl Mutex {
     /// As [`Mutex::lock`].
     pub async fn try_lock(&self, session: &Session) -> Result<Option<Guard>> {
         let claim = Claim::enter(session, &self.folder, Vec::new()).await?;
-        let oldest = GetOptions::new()
-            .with_prefix()
-            .with_keys_only()
-            .with_sort(SortTarget::Create, SortOrder::Ascend)
-            .with_limit(1);
-        let (seen, answers) = claim.fenced(vec![TxnOp::get(self.folder.as_str(), Some(oldest))]).await?;
-        if first_key(&answers).as_ref() == Some(&claim.key) {
+        let oldest = by_creation(SortOrder::Ascend).with_limit(1);
+        let (seen, found) = claim.fenced(TxnOp::get(self.folder.as_str(), Some(oldest))).await?;
+        if found.first().is_some_and(|kv| kv.key() == claim.key) {
             return Guard::acquired(claim, &self.namespace, seen).map(Some);
         }
         match claim.release().await {

@@ -10,9 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use etcd_client::{
-    Compare, CompareOp, GetOptions, KeyValue, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse,
-};
+use etcd_client::{GetOptions, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
 
 use crate::claim::{Claim, changed};
 use crate::error::{Error, Result};
@@ -20,6 +18,7 @@ use crate::guard::Guard;
 use crate::namespace::Namespace;
 use crate::session::Session;
 use crate::store::{Range, Store, random_u64, revision_of};
+use crate::txn::{absent, by_creation, created_at, found, found_first};
 
 /// The items that are looked at in one call, when those before are taken.
 const ITEMS_AT_ONCE: i64 = 100;
@@ -94,15 +93,14 @@ impl Queue {
         let number = revision_of(seen.header());
         // A name that nobody else makes, so that a try that is repeated appends once.
         let key = format!("{folder}{NUMBERED}{number:016x}{:016x}", random_u64());
-        let absent = Compare::create_revision(key.as_bytes(), CompareOp::Equal, 0);
         let txn = Txn::new()
-            .when([absent])
+            .when([absent(key.as_bytes())])
             .and_then([TxnOp::put(key.as_bytes(), value, Some(PutOptions::new()))])
             .or_else([TxnOp::get(key.as_bytes(), Some(GetOptions::new().with_keys_only()))]);
         let response = self.namespace.store().commit(txn).await?;
-        match response.op_responses().into_iter().next() {
-            Some(TxnOpResponse::Get(got)) => Ok(got.kvs().first().map_or(0, |kv| kv.create_revision())),
-            _ => Ok(revision_of(response.header())),
+        match found_first(&response) {
+            Some(found) => Ok(found.first().map_or(0, KeyValue::create_revision)),
+            None => Ok(revision_of(response.header())),
         }
     }
 
@@ -201,12 +199,7 @@ impl Queue {
         let items = format!("{}{priority:05}/", self.items);
         let mut after = 0;
         loop {
-            let oldest = GetOptions::new()
-                .with_prefix()
-                .with_keys_only()
-                .with_min_create_revision(after + 1)
-                .with_sort(SortTarget::Create, SortOrder::Ascend)
-                .with_limit(ITEMS_AT_ONCE);
+            let oldest = by_creation(SortOrder::Ascend).with_min_create_revision(after + 1).with_limit(ITEMS_AT_ONCE);
             let reads = vec![TxnOp::get(items.as_str(), Some(oldest))];
             let (found, taken) = self.read(store, priority, reads).await?;
             let [found] = &found[..] else { return Ok(None) };
@@ -226,12 +219,7 @@ impl Queue {
         let taken = format!("{}{priority:05}/", self.taken);
         reads.push(TxnOp::get(taken.as_str(), Some(GetOptions::new().with_prefix().with_keys_only())));
         let answers = store.commit(Txn::new().and_then(reads)).await?.op_responses().into_iter();
-        let mut found: Vec<Vec<KeyValue>> = answers
-            .map(|answer| match answer {
-                TxnOpResponse::Get(mut got) => got.take_kvs(),
-                _ => Vec::new(),
-            })
-            .collect();
+        let mut found: Vec<_> = answers.map(|answer| found(answer).unwrap_or_default()).collect();
         let claims = found.pop().unwrap_or_default();
         let names = claims.iter().filter_map(|kv| Some(kv.key().strip_prefix(taken.as_bytes())?.to_vec()));
         Ok((found, names.collect()))
@@ -265,20 +253,16 @@ impl Queue {
         claim: Vec<u8>,
         priority: u16,
     ) -> Result<Option<Job>> {
-        let exists = Compare::create_revision(item.key(), CompareOp::Equal, item.create_revision());
+        let exists = created_at(item.key(), item.create_revision());
         let claim = match Claim::create(session, claim, Vec::new(), vec![exists]).await {
             Ok(Ok(claim)) => claim,
             // Another was faster, or another part of this program has it.
             Ok(Err(_)) | Err(Error::InUse { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
-        let (seen, answers) = claim.fenced(vec![TxnOp::get(item.key(), None)]).await?;
-        let value = match answers.into_iter().next() {
-            Some(TxnOpResponse::Get(mut got)) => got.take_kvs().into_iter().next(),
-            _ => None,
-        };
+        let (seen, found) = claim.fenced(TxnOp::get(item.key(), None)).await?;
         // Only its taker deletes an item; if somebody else did, there is nothing to do.
-        let Some(value) = value else { return Ok(None) };
+        let Some(value) = found.first() else { return Ok(None) };
         let guard = Guard::acquired(claim, &self.namespace, seen)?;
         Ok(Some(Job { guard, item: item.key().to_vec(), priority, value: value.value().to_vec() }))
     }
@@ -327,14 +311,10 @@ impl Job {
             .and_then(operations)
             .or_else([TxnOp::get(self.item.clone(), Some(gone))]);
         let response = claim.session.unless_lost(claim.session.store().commit(txn)).await?;
-        let is_done = response.succeeded()
-            || match response.op_responses().into_iter().next() {
-                // Nobody but us may remove it while the lease lives: an earlier try did, whose answer was lost. The store is
-                // asked, since a lease that somebody revoked still lives by our clock.
-                Some(TxnOpResponse::Get(got)) => got.kvs().is_empty() && claim.session.is_in_store().await?,
-                _ => false,
-            };
-        if is_done {
+        // Nobody but us may remove it while the lease lives: an earlier try did, whose answer was lost. The store is
+        // asked, since a lease that somebody revoked still lives by our clock.
+        let is_removed = || found_first(&response).is_some_and(|found| found.is_empty());
+        if response.succeeded() || (is_removed() && claim.session.is_in_store().await?) {
             claim.deleted();
             return Ok(());
         }

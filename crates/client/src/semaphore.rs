@@ -3,7 +3,7 @@
 //! It owns the agreement on the number, which is stored at `PATH/limit` by whoever comes first; claims are
 //! `PATH/holders/LEASE`. Every waiter watches all holders, so it is meant for tens of waiters, not thousands.
 
-use etcd_client::{Compare, CompareOp, GetOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{SortOrder, Txn, TxnOp};
 
 use crate::claim::{Claim, deleted};
 use crate::error::{Error, Result};
@@ -11,6 +11,7 @@ use crate::guard::Guard;
 use crate::namespace::Namespace;
 use crate::session::Session;
 use crate::store::Range;
+use crate::txn::{absent, by_creation, found_first};
 
 /// A semaphore, known by its path. Cheap to clone.
 ///
@@ -40,15 +41,12 @@ impl Namespace {
             return Err(Error::InvalidSetting("a semaphore for no holder"));
         }
         let key = self.key(&format!("{path}/limit"))?;
-        let absent = Compare::create_revision(key.as_bytes(), CompareOp::Equal, 0);
         let txn = Txn::new()
-            .when([absent])
+            .when([absent(key.as_bytes())])
             .and_then([TxnOp::put(key.as_bytes(), limit.to_string(), None)])
             .or_else([TxnOp::get(key.as_bytes(), None)]);
-        let response = self.store().commit(txn).await?;
-        if let Some(TxnOpResponse::Get(got)) = response.op_responses().into_iter().next() {
-            let stored =
-                got.kvs().first().map(|kv| String::from_utf8_lossy(kv.value()).into_owned()).unwrap_or_default();
+        if let Some(found) = found_first(&self.store().commit(txn).await?) {
+            let stored = found.first().map(|kv| String::from_utf8_lossy(kv.value())).unwrap_or_default();
             if stored != limit.to_string() {
                 let reason = format!("the semaphore is for {stored}, not for {limit}: agree on one number");
                 return Err(Error::Conflict { key, reason });
@@ -66,19 +64,11 @@ impl Semaphore {
     pub async fn acquire(&self, session: &Session) -> Result<Guard> {
         let claim = Claim::enter(session, &self.folder, Vec::new()).await?;
         // The count in an answer knows no revisions: the keys have to come, as many as matter.
-        let before = GetOptions::new()
-            .with_prefix()
-            .with_keys_only()
-            .with_max_create_revision(claim.token - 1)
-            .with_sort(SortTarget::Create, SortOrder::Ascend)
-            .with_limit(i64::from(self.limit));
+        let before =
+            by_creation(SortOrder::Ascend).with_max_create_revision(claim.token - 1).with_limit(self.limit.into());
         loop {
-            let (seen, answers) = claim.fenced(vec![TxnOp::get(self.folder.as_str(), Some(before.clone()))]).await?;
-            let held = match answers.first() {
-                Some(TxnOpResponse::Get(got)) => got.kvs().len(),
-                _ => 0,
-            };
-            if held < self.limit as usize {
+            let (seen, holders) = claim.fenced(TxnOp::get(self.folder.as_str(), Some(before.clone()))).await?;
+            if holders.len() < self.limit as usize {
                 return Guard::acquired(claim, &self.namespace, seen);
             }
             let free = deleted(&claim, Range::prefix(self.folder.as_bytes()), seen + 1);

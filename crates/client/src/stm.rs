@@ -12,6 +12,7 @@ use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp};
 use crate::error::{Error, Result, is_compacted};
 use crate::namespace::Namespace;
 use crate::store::{Backoff, revision_of};
+use crate::txn::set;
 
 /// The attempts before a transaction is given up as contended.
 const ATTEMPTS_MAX: u32 = 100;
@@ -158,14 +159,7 @@ impl Transaction {
             .iter()
             .map(|(key, (revision, _))| Compare::mod_revision(key.as_bytes(), CompareOp::Equal, *revision))
             .collect();
-        let writes: Vec<TxnOp> = attempt
-            .writes
-            .into_iter()
-            .map(|(key, value)| match value {
-                Some(value) => TxnOp::put(key, value, None),
-                None => TxnOp::delete(key, None),
-            })
-            .collect();
+        let writes: Vec<TxnOp> = attempt.writes.into_iter().map(set).collect();
         let response = self.namespace.store().commit_once(Txn::new().when(unchanged).and_then(writes)).await?;
         Ok(if response.succeeded() { Commit::Done(revision_of(response.header())) } else { Commit::Conflict })
     }
