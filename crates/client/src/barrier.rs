@@ -1,10 +1,10 @@
 //! A barrier: closed while a key exists. The key and its meaning are those of Go's `recipe.Barrier`.
 
-use etcd_client::{EventType, GetOptions, Txn, TxnOp};
+use etcd_client::{GetOptions, Txn, TxnOp};
 
-use crate::claim::changed;
 use crate::error::Result;
 use crate::namespace::Namespace;
+use crate::resume::{changed, is_deletion};
 use crate::store::{Range, revision_of};
 use crate::txn::absent;
 
@@ -68,8 +68,7 @@ impl Barrier {
                 return Ok(());
             }
             let from = revision_of(got.header()) + 1;
-            let range = Range::key(self.key.as_bytes());
-            changed(&store, range, from, |kind| kind == EventType::Delete).await?;
+            changed(&store, Range::key(self.key.as_bytes()), from, is_deletion).await?;
         }
     }
 }

@@ -8,14 +8,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use etcd_client::{Compare, EventType, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
+use etcd_client::{Compare, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
 use tokio::sync::oneshot;
 
 use crate::claims::Ticket;
 use crate::error::{Error, Result};
-use crate::resume::{Batch, Resuming};
+use crate::resume::{changed, is_deletion};
 use crate::session::Session;
-use crate::store::{Range, Store, revision_of};
+use crate::store::{Range, revision_of};
 use crate::txn::{absent, by_creation, created_at, found_first};
 
 /// A key that this session created.
@@ -124,7 +124,7 @@ impl Claim {
         loop {
             let (revision, found) = self.fenced(TxnOp::get(folder, Some(older.clone()))).await?;
             let Some(before) = found.first() else { return Ok(revision) };
-            let wait = deleted(self, Range::key(before.key()), revision + 1);
+            let wait = changed(self.session.store(), Range::key(before.key()), revision + 1, is_deletion);
             self.session.unless_lost(wait).await?;
         }
     }
@@ -224,24 +224,6 @@ async fn delete(session: &Session, key: Vec<u8>, token: i64, ticket: Ticket) -> 
         // A lease that is gone took the key with it.
         Ok(_) | Err(Error::SessionLost { loss: crate::error::Loss::Expired, .. }) => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-/// Waits until some key of the range is deleted, at or after a revision. After a compaction it returns too: then the caller
-/// looks again.
-pub(crate) async fn deleted(claim: &Claim, range: Range, from: i64) -> Result<()> {
-    changed(claim.session.store(), range, from, |kind| kind == EventType::Delete).await
-}
-
-/// The same for any kind of change.
-pub(crate) async fn changed(store: &Store, range: Range, from: i64, wanted: impl Fn(EventType) -> bool) -> Result<()> {
-    let mut watch = Resuming::new(store.patient(), range, from);
-    loop {
-        match watch.next().await? {
-            Batch::Compacted => return Ok(()),
-            Batch::Events(events) if events.iter().any(|event| wanted(event.event_type())) => return Ok(()),
-            Batch::Events(_) => {}
-        }
     }
 }
 

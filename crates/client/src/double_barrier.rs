@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use etcd_client::{KeyValue, SortOrder, Txn, TxnOp};
 
-use crate::claim::{Claim, changed};
+use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
+use crate::resume::changed;
 use crate::session::Session;
 use crate::store::{Range, Store, revision_of};
 use crate::txn::{absent, by_creation, created_at, found};

@@ -4,6 +4,7 @@
 //! candidate; what a leader may do is its own affair, and [`Leadership`]'s fence keeps a deposed one from doing it in the
 //! store.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -18,7 +19,7 @@ use crate::error::{Error, Result};
 use crate::guard::{Fence, Guard};
 use crate::namespace::Namespace;
 use crate::observer::Entry;
-use crate::resume::Resuming;
+use crate::resume::changed;
 use crate::session::{Session, SessionOptions};
 use crate::store::{Backoff, Range, revision_of};
 use crate::task::{Task, newest};
@@ -115,7 +116,7 @@ impl Election {
         let (sender, newest) = watch::channel(None);
         let election = self.clone();
         let task = Task::spawn(async move {
-            let error = election.follow(&sender).await;
+            let Err(error) = election.follow(&sender).await;
             sender.send_replace(Some(Err(error)));
         });
         LeaderStream { newest, _task: task }
@@ -133,14 +134,11 @@ impl Election {
     }
 
     /// Reports leaders until the store refuses.
-    async fn follow(&self, sender: &watch::Sender<Option<Result<Option<Leader>>>>) -> Error {
-        let store = self.namespace.store().patient();
-        let patient = Self { namespace: self.namespace.clone(), folder: self.folder.clone() };
+    async fn follow(&self, sender: &watch::Sender<Option<Result<Option<Leader>>>>) -> Result<Infallible> {
         loop {
-            let (revision, leader) = match patient.leader_and_revision().await {
-                Ok(read) => read,
+            let (revision, leader) = match self.leader_and_revision().await {
                 Err(Error::Unavailable { .. }) => continue,
-                Err(error) => return error,
+                read => read?,
             };
             sender.send_if_modified(|newest| {
                 let is_new = !matches!(newest, Some(Ok(before)) if *before == leader);
@@ -152,10 +150,7 @@ impl Election {
                 Some(leader) => Range::key(leader.fence.key.as_bytes()),
                 None => Range::prefix(self.folder.as_bytes()),
             };
-            let mut watch = Resuming::new(store.clone(), range, revision + 1);
-            if let Err(error) = watch.next().await {
-                return error;
-            }
+            changed(self.namespace.store(), range, revision + 1, |_| true).await?;
         }
     }
 }

@@ -3,15 +3,16 @@
 //! It owns two of them: [`Ephemeral`] hangs on a session and ends with it; [`Presence`] has sessions of its own, one after
 //! the other, and comes back after each loss. What the values mean is the caller's.
 
+use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 
-use etcd_client::{Compare, CompareOp, EventType, PutOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Compare, CompareOp, Event, PutOptions, Txn, TxnOp, TxnOpResponse};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
-use crate::resume::{Batch, Resuming};
+use crate::resume::{changed, is_deletion};
 use crate::session::{Session, SessionOptions};
 use crate::store::{Backoff, Range, revision_of};
 use crate::txn::{absent, found};
@@ -329,7 +330,7 @@ impl Keeper {
                     let kept = tokio::select! {
                         biased;
                         _ = &mut stopped => Ok(()),
-                        error = self.keep(&session, &mut placing) => Err(error),
+                        Err(error) = self.keep(&session, &mut placing) => Err(error),
                     };
                     self.report(Standing::Absent, None);
                     let _ = session.close().await;
@@ -352,31 +353,26 @@ impl Keeper {
     }
 
     /// Keeps the key in one session, until that ends or the store refuses.
-    async fn keep(&mut self, session: &Session, placing: &mut Placing) -> Error {
+    async fn keep(&mut self, session: &Session, placing: &mut Placing) -> Result<Infallible> {
         loop {
             let (number, value) = self.values.borrow_and_update().clone();
-            let placed = session.unless_lost(place(session, &self.key, value, *placing)).await;
-            let from = match placed {
-                Ok(Placed::Ours { revision }) => {
+            let from = match session.unless_lost(place(session, &self.key, value, *placing)).await? {
+                Placed::Ours { revision } => {
                     *placing = Placing::IfAbsent;
                     self.report(Standing::Present { lease: session.lease(), revision }, Some(number));
                     revision + 1
                 }
-                Ok(Placed::Taken { by_lease, revision }) => {
+                Placed::Taken { by_lease, revision } => {
                     self.report(Standing::Taken { by_lease }, None);
                     revision + 1
                 }
-                Err(error) => return error,
             };
             // Until another value is wanted, or the key is not what it was.
-            let changed = tokio::select! {
+            tokio::select! {
                 biased;
-                loss = session.lost() => return session.lost_error(loss),
-                changed = changed_by_others(session, &self.key, from) => changed,
-                wanted = self.values.changed() => wanted.map_err(|_| Error::Stopped),
-            };
-            if let Err(error) = changed {
-                return error;
+                loss = session.lost() => return Err(session.lost_error(loss)),
+                changed = changed_by_others(session, &self.key, from) => changed?,
+                wanted = self.values.changed() => wanted.map_err(|_| Error::Stopped)?,
             }
         }
     }
@@ -391,14 +387,6 @@ impl Keeper {
 
 /// Waits until the key was deleted or written by another.
 async fn changed_by_others(session: &Session, key: &str, from: i64) -> Result<()> {
-    let mut watch = Resuming::new(session.store().clone(), Range::key(key.as_bytes()), from);
-    loop {
-        let Batch::Events(events) = watch.next().await? else { return Ok(()) };
-        let is_foreign = |event: &etcd_client::Event| {
-            event.event_type() == EventType::Delete || event.kv().is_none_or(|kv| kv.lease() != session.lease())
-        };
-        if events.iter().any(is_foreign) {
-            return Ok(());
-        }
-    }
+    let is_foreign = |event: &Event| is_deletion(event) || event.kv().is_none_or(|kv| kv.lease() != session.lease());
+    changed(session.store(), Range::key(key), from, is_foreign).await
 }

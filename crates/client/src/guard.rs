@@ -6,13 +6,13 @@
 use std::fmt;
 use std::future::Future;
 
-use etcd_client::{Compare, EventType, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use etcd_client::{Compare, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::watch;
 
 use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::namespace::Namespace;
-use crate::resume::{Batch, Resuming};
+use crate::resume::{Batch, Resuming, is_deletion};
 use crate::session::Session;
 use crate::store::{Range, Store, revision_of};
 use crate::task::Task;
@@ -189,7 +189,7 @@ async fn watch_own_key(store: Store, key: Vec<u8>, token: i64, from: i64, gone: 
     let mut watch = Resuming::new(store.clone(), Range::key(key.clone()), from);
     loop {
         let is_gone = match watch.next().await {
-            Ok(Batch::Events(events)) => events.iter().any(|event| event.event_type() == EventType::Delete),
+            Ok(Batch::Events(events)) => events.iter().any(is_deletion),
             Ok(Batch::Compacted) => match store.get(&key, etcd_client::GetOptions::new()).await {
                 Ok(got) => {
                     watch.restart(revision_of(got.header()) + 1);

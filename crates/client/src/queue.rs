@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 
 use etcd_client::{GetOptions, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
 
-use crate::claim::{Claim, changed};
+use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::namespace::Namespace;
+use crate::resume::changed;
 use crate::session::Session;
 use crate::store::{Range, Store, random_u64, revision_of};
 use crate::txn::{absent, by_creation, created_at, found, found_first};

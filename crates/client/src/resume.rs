@@ -6,12 +6,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Event, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Event, EventType, WatchOptions, WatchResponse, WatchStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::error::{Error, Result, is_transient};
 use crate::store::{ANSWER_BYTES_MAX, Backoff, Range, Store, revision_of};
+
+/// Waits for a wanted change of some key of the range, at or after a revision. After a compaction it returns too: then the caller
+/// looks again.
+pub(crate) async fn changed(store: &Store, range: Range, from: i64, wanted: impl Fn(&Event) -> bool) -> Result<()> {
+    let mut watch = Resuming::new(store.patient(), range, from);
+    while let Batch::Events(events) = watch.next().await? {
+        if events.iter().any(&wanted) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// The change that most waiters want: a key before theirs is gone.
+pub(crate) fn is_deletion(event: &Event) -> bool {
+    event.event_type() == EventType::Delete
+}
 
 /// What a watch reports next.
 pub(crate) enum Batch {
@@ -75,23 +92,15 @@ impl Resuming {
             let silent_since = timeout(interval, stream.message()).await;
             let response = match silent_since {
                 Ok(Ok(Some(response))) => response,
-                Ok(Ok(None)) => {
-                    self.lost_connection();
-                    continue;
-                }
-                Ok(Err(error)) if is_transient(&error) => {
-                    self.lost_connection();
-                    continue;
-                }
-                Ok(Err(error)) => return Err(Error::Refused(Arc::new(error))),
-                Err(_) if self.probed => {
-                    self.lost_connection();
-                    continue;
-                }
-                Err(_) => {
+                Ok(Err(error)) if !is_transient(&error) => return Err(Error::Refused(Arc::new(error))),
+                Err(_) if !self.probed => {
                     self.probed = true;
                     // The answer comes through the stream, or the next silence ends it.
                     let _ = timeout(Duration::from_millis(10), stream.request_progress()).await;
+                    continue;
+                }
+                Ok(Ok(None) | Err(_)) | Err(_) => {
+                    self.lost_connection();
                     continue;
                 }
             };

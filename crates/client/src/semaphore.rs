@@ -5,10 +5,11 @@
 
 use etcd_client::{SortOrder, Txn, TxnOp};
 
-use crate::claim::{Claim, deleted};
+use crate::claim::Claim;
 use crate::error::{Error, Result};
 use crate::guard::Guard;
 use crate::namespace::Namespace;
+use crate::resume::{changed, is_deletion};
 use crate::session::Session;
 use crate::store::Range;
 use crate::txn::{absent, by_creation, found_first};
@@ -71,7 +72,7 @@ impl Semaphore {
             if holders.len() < self.limit as usize {
                 return Guard::acquired(claim, &self.namespace, seen);
             }
-            let free = deleted(&claim, Range::prefix(self.folder.as_bytes()), seen + 1);
+            let free = changed(session.store(), Range::prefix(self.folder.as_bytes()), seen + 1, is_deletion);
             session.unless_lost(free).await?;
         }
     }
