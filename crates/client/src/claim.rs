@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use etcd_client::{Compare, KeyValue, PutOptions, SortOrder, Txn, TxnOp};
-use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use crate::claims::Ticket;
 use crate::error::{Error, Result};
@@ -76,13 +76,9 @@ impl Claim {
     ) -> Result<std::result::Result<Self, Option<i64>>> {
         // Written by a task of its own: a caller that goes away in the middle leaves no key behind, because the task
         // then drops the claim.
-        let (sender, receiver) = oneshot::channel();
-        let (writer, written) = (session.clone(), key.clone());
-        session.runtime().spawn(async move {
-            let _ = sender.send(write(writer, written, value, conditions, ticket).await);
-        });
+        let writing = session.runtime().spawn(write(session.clone(), key.clone(), value, conditions, ticket));
         let mut entering = Entering { session, claim: Some((key, ticket)) };
-        let entered = receiver.await;
+        let entered = writing.await;
         entering.claim = None;
         entered.unwrap_or(Err(Error::Stopped))
     }
@@ -138,32 +134,25 @@ impl Claim {
 
     /// Deletes the key and waits until that is done.
     pub(crate) async fn release(&self) -> Result<()> {
+        let Some(deleting) = self.begin_release() else { return Ok(()) };
+        deleting.await.unwrap_or(Err(Error::Stopped))
+    }
+
+    /// Starts the deletion of the key; none if the claim is over already.
+    fn begin_release(&self) -> Option<JoinHandle<Result<()>>> {
         if self.over.swap(true, Ordering::AcqRel) {
-            return Ok(());
+            return None;
         }
         self.session.claims().releasing(&self.key, self.ticket);
         // Carried to its end even if the caller goes away, so that the key is never half released.
-        let (sender, receiver) = oneshot::channel();
-        let (session, key, token, ticket) = (self.session.clone(), self.key.clone(), self.token, self.ticket);
-        self.session.runtime().spawn(async move {
-            let _ = sender.send(delete(&session, key, token, ticket).await);
-        });
-        receiver.await.unwrap_or(Err(Error::Stopped))
+        Some(self.session.runtime().spawn(delete(self.session.clone(), self.key.clone(), self.token, self.ticket)))
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if self.over.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        self.session.claims().releasing(&self.key, self.ticket);
-        let (session, token, ticket) = (self.session.clone(), self.token, self.ticket);
-        let key = std::mem::take(&mut self.key);
-        self.session.runtime().spawn(async move {
-            // The session's end deletes the key otherwise.
-            let _ = delete(&session, key, token, ticket).await;
-        });
+        // If the deletion fails, the session's end deletes the key.
+        self.begin_release();
     }
 }
 
@@ -203,20 +192,13 @@ async fn write(
             other => Err(other.map(KeyValue::lease)),
         }
     });
-    match token {
-        Ok(Ok(token)) => Ok(Ok(Claim { session, key, token, ticket, over: AtomicBool::new(false) })),
-        Ok(Err(other)) => {
-            session.claims().end(&key, ticket);
-            Ok(Err(other))
-        }
-        Err(error) => {
-            session.claims().end(&key, ticket);
-            Err(error)
-        }
+    if !matches!(token, Ok(Ok(_))) {
+        session.claims().end(&key, ticket);
     }
+    Ok(token?.map(|token| Claim { session, key, token, ticket, over: AtomicBool::new(false) }))
 }
 
-async fn delete(session: &Session, key: Vec<u8>, token: i64, ticket: Ticket) -> Result<()> {
+async fn delete(session: Session, key: Vec<u8>, token: i64, ticket: Ticket) -> Result<()> {
     let txn = Txn::new().when([created_at(key.clone(), token)]).and_then([TxnOp::delete(key.clone(), None)]);
     let deleted = session.unless_lost(session.store().commit(txn)).await;
     session.claims().end(&key, ticket);
