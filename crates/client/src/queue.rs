@@ -18,7 +18,7 @@ use crate::guard::Guard;
 use crate::namespace::Namespace;
 use crate::resume::changed;
 use crate::session::Session;
-use crate::store::{Range, Store, random_u64, revision_of};
+use crate::store::{Range, random_u64, revision_of};
 use crate::txn::{absent, by_creation, created_at, found, found_first};
 
 /// The items that are looked at in one call, when those before are taken.
@@ -88,7 +88,7 @@ impl Queue {
     /// # Errors
     /// As [`Queue::push`].
     pub async fn push_with_priority(&self, priority: u16, value: impl Into<Vec<u8>>) -> Result<i64> {
-        let folder = format!("{}{priority:05}/", self.items);
+        let folder = of_priority(&self.items, priority);
         // The item's number is the store's revision now, so items that were pushed before this call have smaller numbers.
         let seen = self.namespace.store().get(folder.as_bytes(), GetOptions::new().with_count_only()).await?;
         let number = revision_of(seen.header());
@@ -147,21 +147,21 @@ impl Queue {
 
     /// A free item, or the revision up to which there was none.
     async fn look(&self, session: &Session) -> Result<std::result::Result<Job, i64>> {
-        let store = session.store();
-        let end = Range::prefix(self.items.as_bytes()).end.unwrap_or_default();
         let (mut from, mut oldest_look) = (self.items.clone().into_bytes(), i64::MAX);
         loop {
             // Which is the smallest number that has items?
-            let first = GetOptions::new().with_range(end.clone()).with_keys_only().with_limit(1);
-            let got = session.unless_lost(store.get(&from, first)).await?;
+            let first = GetOptions::new().with_range(end_of(&self.items)).with_keys_only().with_limit(1);
+            let got = session.unless_lost(session.store().get(&from, first)).await?;
             oldest_look = oldest_look.min(revision_of(got.header()));
             let Some(priority) = got.kvs().first().and_then(|kv| self.priority_of(kv.key())) else {
                 return Ok(Err(oldest_look));
             };
-            if let Some(job) = session.unless_lost(self.take_of(session, store, priority)).await? {
+            let (items, taken) = (of_priority(&self.items, priority), of_priority(&self.taken, priority));
+            let taking = Taking { namespace: &self.namespace, session, priority, items, taken };
+            if let Some(job) = session.unless_lost(taking.oldest()).await? {
                 return Ok(Ok(job));
             }
-            from = Range::prefix(format!("{}{priority:05}/", self.items).as_bytes()).end.unwrap_or_default();
+            from = end_of(&taking.items);
         }
     }
 
@@ -169,23 +169,44 @@ impl Queue {
         let rest = key.strip_prefix(self.items.as_bytes())?.split(|byte| *byte == b'/').next()?;
         std::str::from_utf8(rest).ok()?.parse().ok()
     }
+}
 
-    /// Takes the oldest free item of a priority; none if there is none.
-    async fn take_of(&self, session: &Session, store: &Store, priority: u16) -> Result<Option<Job>> {
-        let items = format!("{}{priority:05}/", self.items);
-        let end = |prefix: &str| Range::prefix(prefix.as_bytes()).end.unwrap_or_default();
-        let (first, behind) = (format!("{items}{NUMBERED}"), end(&format!("{items}{NUMBERED}")));
+/// The prefix of one priority's keys within a folder.
+fn of_priority(folder: &str, priority: u16) -> String {
+    format!("{folder}{priority:05}/")
+}
+
+/// The first key behind all keys with a prefix.
+fn end_of(prefix: &str) -> Vec<u8> {
+    Range::prefix(prefix).end.unwrap_or_default()
+}
+
+/// A session's search for a free item of one priority.
+struct Taking<'a> {
+    namespace: &'a Namespace,
+    session: &'a Session,
+    priority: u16,
+    /// The prefixes of this priority's items and of their claims.
+    items: String,
+    taken: String,
+}
+
+impl Taking<'_> {
+    /// Takes the oldest free item; none if there is none.
+    async fn oldest(&self) -> Result<Option<Job>> {
+        let first = format!("{}{NUMBERED}", self.items);
+        let behind = end_of(&first);
         let mut from = first.into_bytes();
         loop {
             let page = GetOptions::new().with_range(behind.clone()).with_keys_only().with_limit(ITEMS_AT_ONCE);
-            let unnumbered = GetOptions::new().with_range(end(&items)).with_keys_only().with_limit(1);
+            let unnumbered = GetOptions::new().with_range(end_of(&self.items)).with_keys_only().with_limit(1);
             let reads = vec![TxnOp::get(from.clone(), Some(page)), TxnOp::get(behind.clone(), Some(unnumbered))];
-            let (found, taken) = self.read(store, priority, reads).await?;
+            let (found, taken) = self.read(reads).await?;
             let [found, unnumbered] = &found[..] else { return Ok(None) };
             if !unnumbered.is_empty() {
-                return self.take_unnumbered(session, store, priority).await;
+                return self.oldest_unnumbered().await;
             }
-            if let Some(job) = self.take_free(session, found, &taken, priority).await? {
+            if let Some(job) = self.take_free(found, &taken).await? {
                 return Ok(Some(job));
             }
             match found.last() {
@@ -196,15 +217,14 @@ impl Queue {
     }
 
     /// The same where not every ID tells the order. The store knows it, too, but sorts all items for each answer.
-    async fn take_unnumbered(&self, session: &Session, store: &Store, priority: u16) -> Result<Option<Job>> {
-        let items = format!("{}{priority:05}/", self.items);
+    async fn oldest_unnumbered(&self) -> Result<Option<Job>> {
         let mut after = 0;
         loop {
             let oldest = by_creation(SortOrder::Ascend).with_min_create_revision(after + 1).with_limit(ITEMS_AT_ONCE);
-            let reads = vec![TxnOp::get(items.as_str(), Some(oldest))];
-            let (found, taken) = self.read(store, priority, reads).await?;
+            let reads = vec![TxnOp::get(self.items.as_str(), Some(oldest))];
+            let (found, taken) = self.read(reads).await?;
             let [found] = &found[..] else { return Ok(None) };
-            if let Some(job) = self.take_free(session, found, &taken, priority).await? {
+            if let Some(job) = self.take_free(found, &taken).await? {
                 return Ok(Some(job));
             }
             match found.last() {
@@ -216,46 +236,31 @@ impl Queue {
 
     /// Runs `reads` in one transaction, and reads with them which items of the priority are taken. Gives the keys that each read
     /// found, and the names of the taken items.
-    async fn read(&self, store: &Store, priority: u16, mut reads: Vec<TxnOp>) -> Result<(Vec<Vec<KeyValue>>, Names)> {
-        let taken = format!("{}{priority:05}/", self.taken);
-        reads.push(TxnOp::get(taken.as_str(), Some(GetOptions::new().with_prefix().with_keys_only())));
-        let answers = store.commit(Txn::new().and_then(reads)).await?.op_responses().into_iter();
+    async fn read(&self, mut reads: Vec<TxnOp>) -> Result<(Vec<Vec<KeyValue>>, Names)> {
+        reads.push(TxnOp::get(self.taken.as_str(), Some(GetOptions::new().with_prefix().with_keys_only())));
+        let answers = self.session.store().commit(Txn::new().and_then(reads)).await?.op_responses().into_iter();
         let mut found: Vec<_> = answers.map(|answer| found(answer).unwrap_or_default()).collect();
         let claims = found.pop().unwrap_or_default();
-        let names = claims.iter().filter_map(|kv| Some(kv.key().strip_prefix(taken.as_bytes())?.to_vec()));
+        let names = claims.iter().filter_map(|kv| Some(kv.key().strip_prefix(self.taken.as_bytes())?.to_vec()));
         Ok((found, names.collect()))
     }
 
     /// Takes the first of these items that is free; none if there is none.
-    async fn take_free(
-        &self,
-        session: &Session,
-        items: &[KeyValue],
-        taken: &Names,
-        priority: u16,
-    ) -> Result<Option<Job>> {
-        let prefix = format!("{}{priority:05}/", self.items);
+    async fn take_free(&self, items: &[KeyValue], taken: &Names) -> Result<Option<Job>> {
         for item in items {
-            let Some(name) = item.key().strip_prefix(prefix.as_bytes()) else { continue };
-            if !taken.contains(name) {
-                let claim = [format!("{}{priority:05}/", self.taken).as_bytes(), name].concat();
-                if let Some(job) = self.take_item(session, item, claim, priority).await? {
-                    return Ok(Some(job));
-                }
+            if let Some(name) = item.key().strip_prefix(self.items.as_bytes())
+                && !taken.contains(name)
+                && let Some(job) = self.take_item(item, [self.taken.as_bytes(), name].concat()).await?
+            {
+                return Ok(Some(job));
             }
         }
         Ok(None)
     }
 
-    async fn take_item(
-        &self,
-        session: &Session,
-        item: &KeyValue,
-        claim: Vec<u8>,
-        priority: u16,
-    ) -> Result<Option<Job>> {
+    async fn take_item(&self, item: &KeyValue, claim: Vec<u8>) -> Result<Option<Job>> {
         let exists = created_at(item.key(), item.create_revision());
-        let claim = match Claim::create(session, claim, Vec::new(), vec![exists]).await {
+        let claim = match Claim::create(self.session, claim, Vec::new(), vec![exists]).await {
             Ok(Ok(claim)) => claim,
             // Another was faster, or another part of this program has it.
             Ok(Err(_)) | Err(Error::InUse { .. }) => return Ok(None),
@@ -264,8 +269,8 @@ impl Queue {
         let (seen, found) = claim.fenced(TxnOp::get(item.key(), None)).await?;
         // Only its taker deletes an item; if somebody else did, there is nothing to do.
         let Some(value) = found.first() else { return Ok(None) };
-        let guard = Guard::acquired(claim, &self.namespace, seen)?;
-        Ok(Some(Job { guard, item: item.key().to_vec(), priority, value: value.value().to_vec() }))
+        let guard = Guard::acquired(claim, self.namespace, seen)?;
+        Ok(Some(Job { guard, item: item.key().to_vec(), priority: self.priority, value: value.value().to_vec() }))
     }
 }
 
