@@ -20,12 +20,8 @@ pub(crate) async fn is_same_cluster(one: &Store, other: &Store) -> Result<bool> 
         async move { lease.grant(PROBE_TTL_SECONDS, Some(LeaseGrantOptions::new().with_id(id))).await }
     });
     let id = granted.await?.id();
-    let known = other.retried(|client| {
-        let mut lease = client.lease_client();
-        async move { lease.time_to_live(id, None).await }
-    });
-    let known = known.await;
+    let known = other.has_lease(id).await;
     // It ends by itself if this fails.
     let _ = timeout(one.options.call_timeout, one.client().lease_client().revoke(id)).await;
-    Ok(known?.ttl() > 0)
+    known
 }

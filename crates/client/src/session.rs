@@ -61,31 +61,45 @@ pub struct Session {
 struct Inner {
     /// Repeats until the session is over.
     store: Store,
-    lease: i64,
-    ttl: Duration,
-    clock: Arc<Clock>,
-    state: watch::Sender<Option<Loss>>,
+    lease: Arc<Lease>,
     /// Dropped or used, it tells the task to revoke the lease; the answer goes back through what is sent.
     stop: Mutex<Option<oneshot::Sender<oneshot::Sender<Result<()>>>>>,
-    claims: Arc<Claims>,
+    claims: Claims,
     runtime: Handle,
 }
 
-/// Until when the session is certain.
-struct Clock {
+/// What the session and its task both know: the lease, and until when it is certain.
+struct Lease {
+    id: i64,
+    ttl: Duration,
+    state: watch::Sender<Option<Loss>>,
     origin: Instant,
     /// Nanoseconds after the origin.
     deadline: AtomicU64,
 }
 
-impl Clock {
+impl Lease {
+    /// A lease that is certain until `origin`.
+    fn new(id: i64, ttl: Duration, origin: Instant) -> Arc<Self> {
+        Arc::new(Self { id, ttl, state: watch::Sender::new(None), origin, deadline: AtomicU64::new(0) })
+    }
+
     fn deadline(&self) -> Instant {
         self.origin + Duration::from_nanos(self.deadline.load(Ordering::Acquire))
     }
 
-    fn set(&self, deadline: Instant) {
+    fn set_deadline(&self, deadline: Instant) {
         let nanos = deadline.saturating_duration_since(self.origin).as_nanos();
         self.deadline.store(u64::try_from(nanos).unwrap_or(u64::MAX), Ordering::Release);
+    }
+
+    /// Records how the session ended; the first reason stays.
+    fn end(&self, loss: Loss) {
+        self.state.send_if_modified(|ended| {
+            let is_first = ended.is_none();
+            ended.get_or_insert(loss);
+            is_first
+        });
     }
 }
 
@@ -113,53 +127,34 @@ impl Session {
         if margin >= ttl {
             return Err(Error::InvalidSetting("a session's margin is not less than its time to live"));
         }
-        let clock = Arc::new(Clock { origin: sent, deadline: AtomicU64::new(0) });
-        clock.set(sent + ttl - margin);
-        let state = watch::Sender::new(None);
+        let lease = Lease::new(granted.id(), ttl, sent);
+        lease.set_deadline(sent + ttl - margin);
         let (stop, stopped) = oneshot::channel();
-        let keeper = Keeper {
-            store: store.clone(),
-            lease: granted.id(),
-            ttl,
-            margin,
-            clock: Arc::clone(&clock),
-            stream: None,
-            state: state.clone(),
-        };
+        let keeper = Keeper { store: store.clone(), lease: Arc::clone(&lease), margin, stream: None };
         let runtime = Handle::current();
         runtime.spawn(keeper.run(sent, stopped));
-        let inner = Inner {
-            store: store.patient(),
-            lease: granted.id(),
-            ttl,
-            clock,
-            state,
-            stop: Mutex::new(Some(stop)),
-            claims: Arc::default(),
-            runtime,
-        };
+        let inner =
+            Inner { store: store.patient(), lease, stop: Mutex::new(Some(stop)), claims: Claims::default(), runtime };
         Ok(Self { inner: Arc::new(inner) })
     }
 
     /// One whose time is over, which none of its tasks has noticed: the process has just woken up.
     #[cfg(test)]
     pub(crate) fn overslept(store: Store) -> Self {
-        let clock = Arc::new(Clock { origin: Instant::now(), deadline: AtomicU64::new(0) });
-        let (state, stop, claims) = (watch::Sender::new(None), Mutex::new(None), Arc::default());
-        let (ttl, runtime) = (TTL_DEFAULT, Handle::current());
-        Self { inner: Arc::new(Inner { store, lease: 1, ttl, clock, state, stop, claims, runtime }) }
+        let (lease, runtime) = (Lease::new(1, TTL_DEFAULT, Instant::now()), Handle::current());
+        Self { inner: Arc::new(Inner { store, lease, stop: Mutex::new(None), claims: Claims::default(), runtime }) }
     }
 
     /// The lease's id.
     #[must_use]
     pub fn lease(&self) -> i64 {
-        self.inner.lease
+        self.inner.lease.id
     }
 
     /// The time to live that the store gave.
     #[must_use]
     pub fn ttl(&self) -> Duration {
-        self.inner.ttl
+        self.inner.lease.ttl
     }
 
     /// Whether nobody else can have got what this session holds. Asks the clock, waits for nothing.
@@ -171,8 +166,8 @@ impl Session {
     /// How the session ended; none while it lives.
     #[must_use]
     pub fn loss(&self) -> Option<Loss> {
-        let recorded = *self.inner.state.borrow();
-        recorded.or_else(|| (Instant::now() >= self.inner.clock.deadline()).then_some(Loss::NotRenewed))
+        let recorded = *self.inner.lease.state.borrow();
+        recorded.or_else(|| (Instant::now() >= self.inner.lease.deadline()).then_some(Loss::NotRenewed))
     }
 
     /// Fails once the session is over.
@@ -188,13 +183,13 @@ impl Session {
     pub fn remaining(&self) -> Duration {
         match self.loss() {
             Some(_) => Duration::ZERO,
-            None => self.inner.clock.deadline().saturating_duration_since(Instant::now()),
+            None => self.inner.lease.deadline().saturating_duration_since(Instant::now()),
         }
     }
 
     /// Waits until the session is over, and says how. Then there is the margin left to stop what it guarded.
     pub async fn lost(&self) -> Loss {
-        let mut state = self.inner.state.subscribe();
+        let mut state = self.inner.lease.state.subscribe();
         let ended = state.wait_for(Option::is_some).await.ok().and_then(|loss| *loss);
         ended.unwrap_or(Loss::Closed)
     }
@@ -224,7 +219,7 @@ impl Session {
                 done = &mut work => match done {
                     // The store knows of the end before the next renewal asks it.
                     Err(Error::Refused(cause)) if is_lease_not_found(&cause) => {
-                        end(&self.inner.state, Loss::Expired);
+                        self.inner.lease.end(Loss::Expired);
                         Err(self.lost_error(Loss::Expired))
                     }
                     done => done,
@@ -235,15 +230,11 @@ impl Session {
 
     /// Whether the store has its lease.
     pub(crate) async fn is_in_store(&self) -> Result<bool> {
-        let asked = self.store().retried(|client| {
-            let (mut lease, id) = (client.lease_client(), self.lease());
-            async move { lease.time_to_live(id, None).await }
-        });
-        Ok(self.unless_lost(asked).await?.ttl() > 0)
+        self.unless_lost(self.store().has_lease(self.lease())).await
     }
 
     pub(crate) fn lost_error(&self, loss: Loss) -> Error {
-        Error::SessionLost { lease: self.inner.lease, loss }
+        Error::SessionLost { lease: self.lease(), loss }
     }
 
     /// Calls that repeat for as long as the caller waits.
@@ -251,7 +242,7 @@ impl Session {
         &self.inner.store
     }
 
-    pub(crate) fn claims(&self) -> &Arc<Claims> {
+    pub(crate) fn claims(&self) -> &Claims {
         &self.inner.claims
     }
 
@@ -262,22 +253,16 @@ impl Session {
 
 impl fmt::Debug for Session {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Session")
-            .field("lease", &self.inner.lease)
-            .field("loss", &self.loss())
-            .finish_non_exhaustive()
+        out.debug_struct("Session").field("lease", &self.lease()).field("loss", &self.loss()).finish_non_exhaustive()
     }
 }
 
 /// The task that renews.
 struct Keeper {
     store: Store,
-    lease: i64,
-    ttl: Duration,
+    lease: Arc<Lease>,
     margin: Duration,
-    clock: Arc<Clock>,
     stream: Option<(LeaseKeeper, LeaseKeepAliveStream)>,
-    state: watch::Sender<Option<Loss>>,
 }
 
 enum Renewal {
@@ -289,32 +274,32 @@ enum Renewal {
 
 impl Keeper {
     async fn run(mut self, granted: Instant, stopped: oneshot::Receiver<oneshot::Sender<Result<()>>>) {
-        let (mut at, mut backoff) = (granted + self.ttl / 3, Backoff::new());
+        let (mut at, mut backoff) = (granted + self.lease.ttl / 3, Backoff::new());
         tokio::pin!(stopped);
         loop {
-            let deadline = self.clock.deadline();
+            let deadline = self.lease.deadline();
             tokio::select! {
                 biased;
                 () = sleep_until(deadline) => {
-                    end(&self.state, Loss::NotRenewed);
+                    self.lease.end(Loss::NotRenewed);
                     return;
                 }
                 answer = &mut stopped => {
                     // Whoever holds something by this session learns it before anybody else can get it.
-                    end(&self.state, Loss::Closed);
+                    self.lease.end(Loss::Closed);
                     let revoked = self.revoke().await;
                     if let Ok(answer) = answer {
                         let _ = answer.send(revoked);
                     }
                     return;
                 }
-                renewal = renew(&self.store, self.lease, self.ttl / 3, &mut self.stream, at) => match renewal {
+                renewal = self.renew(at) => match renewal {
                     Renewal::Done(sent) => {
-                        self.clock.set(sent + self.ttl - self.margin);
-                        (at, backoff) = (sent + self.ttl / 3, Backoff::new());
+                        self.lease.set_deadline(sent + self.lease.ttl - self.margin);
+                        (at, backoff) = (sent + self.lease.ttl / 3, Backoff::new());
                     }
                     Renewal::Gone => {
-                        end(&self.state, Loss::Expired);
+                        self.lease.end(Loss::Expired);
                         return;
                     }
                     Renewal::Failed => {
@@ -326,60 +311,45 @@ impl Keeper {
         }
     }
 
+    /// One renewal at the given time, over the stream that is open or a new one, which may lead to another member.
+    async fn renew(&mut self, at: Instant) -> Renewal {
+        sleep_until(at).await;
+        let (sent, limit) = (Instant::now(), self.lease.ttl / 3);
+        let exchange = async {
+            match &mut self.stream {
+                Some((keeper, answers)) => {
+                    keeper.keep_alive().await?;
+                    Ok(answers.message().await?.map(|answer| answer.ttl()))
+                }
+                None => {
+                    self.stream = Some(self.store.client().lease_client().keep_alive(self.lease.id).await?);
+                    Ok(Some(1))
+                }
+            }
+        };
+        match timeout(limit, exchange).await {
+            Ok(Ok(Some(ttl))) if ttl > 0 => Renewal::Done(sent),
+            Ok(Ok(Some(_))) => Renewal::Gone,
+            Ok(Err(etcd_client::Error::LeaseKeepAliveError(message))) if message == LEASE_NOT_FOUND => Renewal::Gone,
+            Ok(Ok(None) | Err(_)) | Err(_) => Renewal::Failed,
+        }
+    }
+
     async fn revoke(&self) -> Result<()> {
         let revoked = self.store.retried(|client| {
-            let (mut lease, id) = (client.lease_client(), self.lease);
+            let (mut lease, id) = (client.lease_client(), self.lease.id);
             async move { lease.revoke(id).await }
         });
-        match timeout(self.ttl, revoked).await {
+        match timeout(self.lease.ttl, revoked).await {
             Ok(Ok(_)) => Ok(()),
             // Whatever ended it, it is gone.
             Ok(Err(Error::Refused(cause))) if cause.to_string().contains("lease not found") => Ok(()),
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(Error::Unavailable { tried: self.ttl, cause: None }),
+            Err(_) => Err(Error::Unavailable { tried: self.lease.ttl, cause: None }),
         }
     }
-}
-
-/// Records how a session ended; the first reason stays.
-fn end(state: &watch::Sender<Option<Loss>>, loss: Loss) {
-    state.send_if_modified(|ended| {
-        let is_first = ended.is_none();
-        ended.get_or_insert(loss);
-        is_first
-    });
 }
 
 fn is_lease_not_found(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().contains(LEASE_NOT_FOUND))
-}
-
-/// One renewal at the given time, over the stream that is open or a new one, which may lead to another member.
-async fn renew(
-    store: &Store,
-    lease: i64,
-    limit: Duration,
-    stream: &mut Option<(LeaseKeeper, LeaseKeepAliveStream)>,
-    at: Instant,
-) -> Renewal {
-    sleep_until(at).await;
-    let sent = Instant::now();
-    let exchange = async {
-        match stream {
-            Some((keeper, answers)) => {
-                keeper.keep_alive().await?;
-                Ok(answers.message().await?.map(|answer| answer.ttl()))
-            }
-            None => {
-                *stream = Some(store.client().lease_client().keep_alive(lease).await?);
-                Ok(Some(1))
-            }
-        }
-    };
-    match timeout(limit, exchange).await {
-        Ok(Ok(Some(ttl))) if ttl > 0 => Renewal::Done(sent),
-        Ok(Ok(Some(_))) => Renewal::Gone,
-        Ok(Err(etcd_client::Error::LeaseKeepAliveError(message))) if message == LEASE_NOT_FOUND => Renewal::Gone,
-        Ok(Ok(None) | Err(_)) | Err(_) => Renewal::Failed,
-    }
 }

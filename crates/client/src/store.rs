@@ -123,6 +123,12 @@ impl Store {
         }
     }
 
+    /// Whether the store has a lease; the question is repeated.
+    pub(crate) async fn has_lease(&self, id: i64) -> Result<bool> {
+        let asked = self.retried(|client| async move { client.lease_client().time_to_live(id, None).await });
+        Ok(asked.await?.ttl() > 0)
+    }
+
     /// Repeats a call until it is answered, refused, or out of time.
     pub(crate) async fn retried<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T>
     where
