@@ -143,17 +143,8 @@ impl Namespace {
 impl Observer {
     async fn start(namespace: &Namespace, range: Range, from: Start) -> Result<Self> {
         let store = namespace.store();
-        let mut known = BTreeMap::new();
-        let mut first = Vec::new();
-        let revision = match from {
-            Start::Now | Start::State => {
-                let (revision, kvs) = store.range(&range, None).await?;
-                note_all(&mut known, &kvs);
-                if from == Start::State {
-                    first = in_order_of_change(kvs).iter().map(|kv| Change::Put(Entry::of(namespace, kv))).collect();
-                }
-                revision
-            }
+        let (revision, state) = match from {
+            Start::Now | Start::State => store.range(&range, None).await?,
             Start::Revision(revision) if revision < 1 => {
                 return Err(Error::InvalidSetting("an observer's first revision is less than 1"));
             }
@@ -161,34 +152,30 @@ impl Observer {
             Start::Revision(revision) => {
                 let count = etcd_client::GetOptions::new().with_count_only();
                 let newest = revision_of(store.get(&range.first, count).await?.header());
+                let mut state = Vec::new();
                 if revision > 1 && revision - 1 <= newest {
                     match store.range(&range, Some(revision - 1)).await {
-                        Ok((_, kvs)) => note_all(&mut known, &kvs),
                         // The watch says the same in a moment, and all keys count as unknown.
                         Err(error) if is_compacted(&error) => {}
-                        Err(error) => return Err(error),
+                        read => state = read?.1,
                     }
                 }
-                revision - 1
+                (revision - 1, state)
             }
         };
-        Ok(Self::spawn(namespace, range, revision, known, first))
+        let first = if from == Start::State { puts(namespace, &state, 0) } else { Vec::new() };
+        Ok(Self::start_after(namespace, range, revision, &state, first))
     }
 
-    /// Observes what comes after a state that was read at a revision.
-    pub(crate) fn start_after(namespace: &Namespace, range: Range, revision: i64, state: &[KeyValue]) -> Self {
-        let mut known = BTreeMap::new();
-        note_all(&mut known, state);
-        Self::spawn(namespace, range, revision, known, Vec::new())
-    }
-
-    fn spawn(
+    /// Reports `first`, and then what comes after a state that was read at a revision.
+    pub(crate) fn start_after(
         namespace: &Namespace,
         range: Range,
         revision: i64,
-        known: BTreeMap<Vec<u8>, i64>,
+        state: &[KeyValue],
         first: Vec<Change>,
     ) -> Self {
+        let known = revisions_by_key(state);
         let (sender, batches) = mpsc::channel(BATCHES_WAITING_MAX);
         let store = namespace.store().patient();
         let watch = Resuming::new(store.clone(), range.clone(), revision + 1);
@@ -258,36 +245,30 @@ struct Observation {
     batches: mpsc::Sender<Result<Vec<Change>>>,
 }
 
-/// The reader is gone.
-struct Unheard;
-
 impl Observation {
+    /// Runs until the reader is gone or the store refuses.
     async fn run(mut self, first: Vec<Change>) {
-        let ended = match self.report(first).await {
-            Ok(()) => self.go_on().await,
-            Err(Unheard) => return,
+        let mut changes = first;
+        let error = loop {
+            if !changes.is_empty() && self.batches.send(Ok(changes)).await.is_err() {
+                return;
+            }
+            match self.next().await {
+                Ok(next) => changes = next,
+                Err(error) => break error,
+            }
         };
-        if let Some(error) = ended {
-            let _ = self.batches.send(Err(error)).await;
-        }
+        let _ = self.batches.send(Err(error)).await;
     }
 
-    /// Runs until the reader is gone (none) or the store refuses.
-    async fn go_on(&mut self) -> Option<Error> {
-        loop {
-            let changes = match self.watch.next().await {
-                Ok(Batch::Events(events)) => events.iter().filter_map(|event| self.change(event)).collect(),
-                Ok(Batch::Compacted) => match self.difference().await {
-                    Ok(changes) => changes,
-                    // Compacted again while it was read page by page.
-                    Err(error) if is_compacted(&error) => continue,
-                    Err(error) => return Some(error),
-                },
-                Err(error) => return Some(error),
-            };
-            if self.report(changes).await.is_err() {
-                return None;
-            }
+    async fn next(&mut self) -> Result<Vec<Change>> {
+        match self.watch.next().await? {
+            Batch::Events(events) => Ok(events.iter().filter_map(|event| self.change(event)).collect()),
+            Batch::Compacted => match self.difference().await {
+                // Compacted again while it was read page by page.
+                Err(error) if is_compacted(&error) => Ok(Vec::new()),
+                changes => changes,
+            },
         }
     }
 
@@ -309,34 +290,24 @@ impl Observation {
     async fn difference(&mut self) -> Result<Vec<Change>> {
         let after = self.watch.next_revision() - 1;
         let (until, kvs) = self.store.range(&self.range, None).await?;
-        let mut before = std::mem::take(&mut self.known);
-        note_all(&mut self.known, &kvs);
+        let before = std::mem::replace(&mut self.known, revisions_by_key(&kvs));
         let mut changes = vec![Change::Compacted { after, until }];
-        for kv in &kvs {
-            before.remove(kv.key());
-        }
-        for key in before.keys() {
+        for key in before.keys().filter(|key| !self.known.contains_key(*key)) {
             changes.push(Change::Delete { path: self.namespace.path_of(key).to_vec(), revision: until });
         }
-        let changed = in_order_of_change(kvs).into_iter().filter(|kv| kv.mod_revision() > after);
-        changes.extend(changed.map(|kv| Change::Put(Entry::of(&self.namespace, &kv))));
+        changes.extend(puts(&self.namespace, &kvs, after));
         self.watch.restart(until + 1);
         Ok(changes)
     }
-
-    async fn report(&self, changes: Vec<Change>) -> std::result::Result<(), Unheard> {
-        if changes.is_empty() {
-            return Ok(());
-        }
-        self.batches.send(Ok(changes)).await.map_err(|_| Unheard)
-    }
 }
 
-fn note_all(known: &mut BTreeMap<Vec<u8>, i64>, kvs: &[KeyValue]) {
-    known.extend(kvs.iter().map(|kv| (kv.key().to_vec(), kv.mod_revision())));
+fn revisions_by_key(kvs: &[KeyValue]) -> BTreeMap<Vec<u8>, i64> {
+    kvs.iter().map(|kv| (kv.key().to_vec(), kv.mod_revision())).collect()
 }
 
-fn in_order_of_change(mut kvs: Vec<KeyValue>) -> Vec<KeyValue> {
-    kvs.sort_by_key(KeyValue::mod_revision);
-    kvs
+/// The keys that were written after a revision, in the order of these writes.
+fn puts(namespace: &Namespace, kvs: &[KeyValue], after: i64) -> Vec<Change> {
+    let mut written: Vec<&KeyValue> = kvs.iter().filter(|kv| kv.mod_revision() > after).collect();
+    written.sort_by_key(|kv| kv.mod_revision());
+    written.into_iter().map(|kv| Change::Put(Entry::of(namespace, kv))).collect()
 }
