@@ -202,14 +202,8 @@ async fn ask(endpoint: &str, options: ConnectOptions, limit: Duration) -> Endpoi
     };
     let mut client = match timeout(limit, Client::connect([endpoint], Some(options))).await {
         Ok(Ok(client)) => client,
-        Ok(Err(error)) => {
-            health.complaints.push(error.to_string());
-            return health;
-        }
-        Err(_) => {
-            health.complaints.push("no connection in time".to_owned());
-            return health;
-        }
+        Ok(Err(error)) => return EndpointHealth { complaints: vec![error.to_string()], ..health },
+        Err(_) => return EndpointHealth { complaints: vec!["no connection in time".to_owned()], ..health },
     };
     let mut reader = client.kv_client();
     // Linearizable: a quorum has to answer. Whoever may not read has been answered by one as well.
@@ -222,24 +216,17 @@ async fn ask(endpoint: &str, options: ConnectOptions, limit: Duration) -> Endpoi
         Ok(Err(error)) => health.complaints.push(error.to_string()),
         Err(_) => health.complaints.push("no answer to a read in time".to_owned()),
     }
-    let status = match status {
-        Ok(Ok(status)) => Some(status),
-        Ok(Err(error)) => {
-            health.complaints.push(format!("no status: {error}"));
-            None
+    match status {
+        Ok(Ok(status)) => {
+            health.member = status.header().map_or(0, etcd_client::ResponseHeader::member_id);
+            health.cluster = status.header().map_or(0, etcd_client::ResponseHeader::cluster_id);
+            (health.leader, health.term) = (status.leader(), status.raft_term());
+            status.version().clone_into(&mut health.version);
+            health.database_bytes = status.db_size().unsigned_abs();
+            health.complaints.extend(status.errors().iter().cloned());
         }
-        Err(_) => {
-            health.complaints.push("no status in time".to_owned());
-            None
-        }
-    };
-    if let Some(status) = status {
-        health.member = status.header().map_or(0, etcd_client::ResponseHeader::member_id);
-        health.cluster = status.header().map_or(0, etcd_client::ResponseHeader::cluster_id);
-        (health.leader, health.term) = (status.leader(), status.raft_term());
-        status.version().clone_into(&mut health.version);
-        health.database_bytes = status.db_size().unsigned_abs();
-        health.complaints.extend(status.errors().iter().cloned());
+        Ok(Err(error)) => health.complaints.push(format!("no status: {error}")),
+        Err(_) => health.complaints.push("no status in time".to_owned()),
     }
     health
 }

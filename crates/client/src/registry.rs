@@ -184,21 +184,20 @@ impl Discovery {
     /// The next instance in turn; none if there is none.
     #[must_use]
     pub fn next_in_turn(&self) -> Option<Instance> {
-        let instances = self.instances().by_name;
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        let count = instances.len();
-        (count > 0).then(|| instances.into_values().nth(turn % count)).flatten()
+        self.at(self.turn.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Any instance, each as likely; none if there is none.
     #[must_use]
     pub fn any(&self) -> Option<Instance> {
+        self.at(random_u64() as usize)
+    }
+
+    /// The instance at a place, counted round and round; none if there is none.
+    fn at(&self, place: usize) -> Option<Instance> {
         let instances = self.instances().by_name;
-        let count = instances.len() as u64;
-        if count == 0 {
-            return None;
-        }
-        instances.into_values().nth(usize::try_from(random_u64() % count).unwrap_or(0))
+        let place = place.checked_rem(instances.len())?;
+        instances.into_values().nth(place)
     }
 
     /// The instance that a key belongs to: the same for all who see the same instances, and when one goes, only its keys
