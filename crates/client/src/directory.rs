@@ -51,7 +51,7 @@ impl Namespace {
         let kvs = self.store().range(&Range::prefix(folder.as_bytes()), None).await?;
         let mut entries = BTreeMap::new();
         for kv in &kvs.1 {
-            insert(&mut entries, &prefix, Entry::of(self, kv));
+            apply(&mut entries, &prefix, Change::Put(Entry::of(self, kv)));
         }
         // The observer's own reading knows the keys again, so that a compaction in between is bridged.
         let mut observer = Observer::start_after(self, Range::prefix(folder.as_bytes()), kvs.0, &kvs.1, Vec::new());
@@ -83,21 +83,12 @@ impl Namespace {
     }
 }
 
-fn name_of(prefix: &[u8], path: &[u8]) -> Option<String> {
-    String::from_utf8(path.strip_prefix(prefix)?.to_vec()).ok()
-}
-
-fn insert(entries: &mut BTreeMap<String, Entry>, prefix: &[u8], entry: Entry) {
-    if let Some(name) = name_of(prefix, &entry.path) {
-        entries.insert(name, entry);
-    }
-}
-
 fn apply(entries: &mut BTreeMap<String, Entry>, prefix: &[u8], change: Change) {
+    let name_of = |path: &[u8]| String::from_utf8(path.strip_prefix(prefix)?.to_vec()).ok();
     match change {
-        Change::Put(entry) => insert(entries, prefix, entry),
+        Change::Put(entry) => entries.extend(name_of(&entry.path).map(|name| (name, entry))),
         Change::Delete { path, .. } => {
-            if let Some(name) = name_of(prefix, &path) {
+            if let Some(name) = name_of(&path) {
                 entries.remove(&name);
             }
         }
