@@ -1,23 +1,18 @@
-//! A union of key ranges that grows, for what a transaction deletes.
+//! A union of key ranges: what a transaction deletes, or what a user may read or write.
 //!
 //! Invariant: spans are not empty, and neither overlap nor touch. So adding one costs a search for each span that it swallows, and a
 //! question costs one search, however many ranges there were.
 
-use crate::range::{KeyRange, RangeEnd};
+use crate::range::KeyRange;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// Keys that lie in any of the ranges added.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyUnion {
     /// The first key of each span, and the one behind its last; `None`: it has no end.
     spans: BTreeMap<Bytes, Option<Bytes>>,
-}
-
-/// The key right behind a key.
-fn behind(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// Whether a span that ends here reaches a key, or touches it.
@@ -25,14 +20,18 @@ fn reaches(end: Option<&Bytes>, key: &Bytes) -> bool {
     end.is_none_or(|end| end >= key)
 }
 
+impl FromIterator<KeyRange> for KeyUnion {
+    fn from_iter<I: IntoIterator<Item = KeyRange>>(ranges: I) -> Self {
+        let mut union = Self::default();
+        ranges.into_iter().for_each(|range| union.add(range));
+        union
+    }
+}
+
 impl KeyUnion {
     /// Adds the keys of a range.
     pub fn add(&mut self, range: KeyRange) {
-        let end = match range.end {
-            RangeEnd::Single => Some(behind(&range.start)),
-            RangeEnd::Open => None,
-            RangeEnd::Before(end) => Some(end),
-        };
+        let end = range.first_behind();
         self.add_span(range.start, end);
     }
 
@@ -64,10 +63,36 @@ impl KeyUnion {
         }
     }
 
+    /// The end of the span that holds a key, if one does.
+    fn end_around(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        let (_, end) = self.spans.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
+        end.as_ref().is_none_or(|end| *key < end[..]).then_some(end)
+    }
+
     /// Whether a key lies in it.
     pub fn contains(&self, key: &[u8]) -> bool {
-        let span = self.spans.range::<[u8], _>((Unbounded, Included(key))).next_back();
-        span.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| *key < end[..]))
+        self.end_around(key).is_some()
+    }
+
+    /// Whether the union holds a range as the wire names it. A range that can hold no key (its end is not above its
+    /// start) counts as its first key, as in etcd.
+    pub(crate) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+        self.end_around(key).is_some_and(|last| match range_end {
+            [] => true,
+            [0] => last.is_none(),
+            end => *end <= *key || last.as_ref().is_none_or(|last| *end <= last[..]),
+        })
+    }
+
+    /// Whether the union holds every one of these keys. Costs a search for each span that holds any of them, whatever
+    /// the number of keys.
+    pub(crate) fn covers_all(&self, keys: &BTreeSet<Bytes>) -> bool {
+        let mut next = keys.first();
+        while let Some(key) = next {
+            let Some(end) = self.end_around(key) else { return false };
+            next = end.as_ref().and_then(|end| keys.range::<Bytes, _>(end..).next());
+        }
+        true
     }
 
     /// Whether any of these keys lies in it. Costs a search for each key or each span, whichever are fewer.

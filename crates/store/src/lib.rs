@@ -25,6 +25,8 @@ pub mod hostile_contents;
 mod integrity;
 pub mod key_index;
 pub mod key_union;
+#[cfg(test)]
+mod key_union_tests;
 pub mod lease;
 mod loading;
 pub mod members;

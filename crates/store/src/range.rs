@@ -59,6 +59,15 @@ impl KeyRange {
         }
     }
 
+    /// The first key behind the range; `None`: the range has no end.
+    pub(crate) fn first_behind(&self) -> Option<Bytes> {
+        match &self.end {
+            RangeEnd::Single => Some([&self.start[..], &[0]].concat().into()),
+            RangeEnd::Open => None,
+            RangeEnd::Before(end) => Some(end.clone()),
+        }
+    }
+
     /// Whether the range can hold no key at all.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, RangeEnd::Before(end) if *end <= self.start)

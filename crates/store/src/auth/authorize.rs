@@ -5,10 +5,10 @@
 
 use super::act::Act;
 use super::calls::{Rule, rule};
-use super::spans::Spans;
 use super::user::User;
 use super::view::AuthView;
 use crate::auth_error::AuthError;
+use crate::key_union::KeyUnion;
 use crate::lease::Leases;
 use crate::range::prefix_end;
 use bytes::Bytes;
@@ -125,7 +125,7 @@ impl AuthView {
         &self,
         caller: Option<&Caller>,
         keys: impl Iterator<Item = &'a BTreeSet<Bytes>>,
-        spans: fn(&User) -> &Spans,
+        spans: fn(&User) -> &KeyUnion,
     ) -> Result<bool, AuthError> {
         for keys in keys.filter(|keys| !keys.is_empty()) {
             if !spans(self.holder(caller)?).covers_all(keys) {

@@ -9,14 +9,11 @@ mod calls;
 mod change;
 mod role;
 mod size;
-mod spans;
 mod user;
 mod view;
 
 #[cfg(test)]
 mod authorize_tests;
-#[cfg(test)]
-mod spans_tests;
 #[cfg(test)]
 mod view_tests;
 

@@ -4,7 +4,8 @@
 
 use super::ROOT;
 use super::role::{Role, reads, writes};
-use super::spans::Spans;
+use crate::key_union::KeyUnion;
+use crate::range::KeyRange;
 use bytes::Bytes;
 use quorate_proto::authpb;
 use quorate_proto::quoratepb::UserRecord;
@@ -19,8 +20,8 @@ pub struct User {
     pub(super) roles: Vec<String>,
     pub(super) identity_revision: u64,
     pub(super) grants_revision: u64,
-    pub(super) read: Spans,
-    pub(super) write: Spans,
+    pub(super) read: KeyUnion,
+    pub(super) write: KeyUnion,
 }
 
 impl User {
@@ -88,14 +89,11 @@ impl User {
     }
 
     pub(super) fn compile(&mut self, roles: &BTreeMap<String, Arc<Role>>) {
-        let permissions = || {
-            let held = self.roles.iter().filter_map(|role| roles.get(role));
-            held.flat_map(|role| &role.permissions)
+        let union = |permits: fn(&authpb::Permission) -> bool| {
+            let permissions = self.roles.iter().filter_map(|role| roles.get(role)).flat_map(|role| &role.permissions);
+            let permitting = permissions.filter(|permission| permits(permission));
+            permitting.map(|permission| KeyRange::new(permission.key.clone(), permission.range_end.clone())).collect()
         };
-        let range = |permission: &'_ authpb::Permission| (permission.key.clone(), permission.range_end.clone());
-        let readable: Vec<_> = permissions().filter(|permission| reads(permission)).map(range).collect();
-        let writable: Vec<_> = permissions().filter(|permission| writes(permission)).map(range).collect();
-        self.read = Spans::union(readable.iter().map(|(key, end)| (key, end)));
-        self.write = Spans::union(writable.iter().map(|(key, end)| (key, end)));
+        (self.read, self.write) = (union(reads), union(writes));
     }
 }

@@ -5,7 +5,7 @@
 
 use super::interests::Address;
 use super::steps::step;
-use crate::range::{KeyRange, RangeEnd};
+use crate::range::KeyRange;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::mem;
@@ -36,12 +36,7 @@ struct Entry {
 
 impl Entry {
     fn new(range: &KeyRange, address: Address) -> Self {
-        let end = match &range.end {
-            RangeEnd::Before(end) => End::Before(end.clone()),
-            RangeEnd::Open => End::Open,
-            RangeEnd::Single => End::Before([&range.start[..], &[0]].concat().into()),
-        };
-        Self { start: range.start.clone(), end, address }
+        Self { start: range.start.clone(), end: range.first_behind().map_or(End::Open, End::Before), address }
     }
 }
 

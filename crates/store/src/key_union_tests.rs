@@ -4,8 +4,9 @@
 //! of a range or where the question begins; all these keys are among those that the model asks about, so that a finite
 //! list of keys decides.
 
-use super::spans::Spans;
+use crate::key_union::KeyUnion;
 use crate::memory_disk::SeededRandom;
+use crate::range::KeyRange;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -52,8 +53,8 @@ fn holds(range: &(Bytes, Bytes), key: &[u8]) -> bool {
     }
 }
 
-fn union(ranges: &[(Bytes, Bytes)]) -> Spans {
-    Spans::union(ranges.iter().map(|(key, range_end)| (key, range_end)))
+fn union(ranges: &[(Bytes, Bytes)]) -> KeyUnion {
+    ranges.iter().map(|(key, range_end)| KeyRange::new(key.clone(), range_end.clone())).collect()
 }
 
 #[test]
@@ -113,9 +114,9 @@ fn spans_are_joined_where_they_meet() {
 
 #[test]
 fn without_permissions_nothing_is_covered() {
-    let spans = Spans::default();
+    let spans = KeyUnion::default();
     assert!(!spans.covers(b"a", b"") && !spans.covers(b"a", b"b") && !spans.covers(b"\0", b"\0"));
     assert!(spans.covers_all(&BTreeSet::new()));
     let empty = (Bytes::from_static(b"b"), Bytes::from_static(b"a"));
-    assert_eq!(union(&[empty]), Spans::default(), "a range without keys permits nothing");
+    assert_eq!(union(&[empty]), KeyUnion::default(), "a range without keys permits nothing");
 }
