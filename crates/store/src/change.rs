@@ -1,7 +1,7 @@
 //! One revision in the making: every put and delete of a command lands here, in the log, the index, the leases, the
 //! digest and the events together.
 
-use crate::encode::{KeyValueParts, put_key_value};
+use crate::encode::put_key_value;
 use crate::error::DiskError;
 use crate::key_index::Version;
 use crate::range::KeyRange;
@@ -53,28 +53,10 @@ impl<'a> Change<'a> {
         let before = visible(self.state.index.get(key), revision.main).copied();
         let create_revision = before.map_or(revision.main, |version| version.create_revision);
         let version = before.map_or(0, |version| version.version) + 1;
-        self.scratch.clear();
-        put_key_value(
-            self.scratch,
-            KeyValueParts { key, create_revision, mod_revision: revision.main, version, value, lease },
-        );
-        let bytes = self.scratch.len() as u64;
-        self.record(
-            key,
-            revision,
-            false,
-            Version {
-                main: revision.main,
-                sub: revision.sub as u32,
-                create_revision,
-                version,
-                lease,
-                location: crate::revlog::Location::default(),
-            },
-        )?;
+        self.record(key, Version { create_revision, version, lease, ..Version::deletion(revision) }, value)?;
         self.state.leases.move_key(key, before.map_or(0, |version| version.lease), lease);
         self.put += 1;
-        self.put_bytes += bytes;
+        self.put_bytes += self.scratch.len() as u64;
         Ok(())
     }
 
@@ -88,37 +70,18 @@ impl<'a> Change<'a> {
             ControlFlow::Continue(())
         });
         for (key, lease) in &keys {
-            self.delete(key, *lease)?;
+            let deletion = Version::deletion(self.next_revision());
+            self.record(key, deletion, &[])?;
+            self.state.leases.move_key(key, *lease, 0);
         }
         Ok(keys.len() as i64)
     }
 
-    fn delete(&mut self, key: &Bytes, lease: i64) -> Result<(), DiskError> {
-        let revision = self.next_revision();
+    /// Lays the record of a version down. Its key-value stays in `scratch`.
+    fn record(&mut self, key: &Bytes, version: Version, value: &[u8]) -> Result<(), DiskError> {
+        let (at, deletion) = (version.revision(), version.is_deletion());
         self.scratch.clear();
-        put_key_value(
-            self.scratch,
-            KeyValueParts { key, create_revision: 0, mod_revision: 0, version: 0, value: &[], lease: 0 },
-        );
-        self.record(
-            key,
-            revision,
-            true,
-            Version {
-                main: revision.main,
-                sub: revision.sub as u32,
-                create_revision: 0,
-                version: 0,
-                lease: 0,
-                location: crate::revlog::Location::default(),
-            },
-        )?;
-        self.state.leases.move_key(key, lease, 0);
-        Ok(())
-    }
-
-    /// Lays the record in `scratch` down.
-    fn record(&mut self, key: &Bytes, at: Revision, deletion: bool, version: Version) -> Result<(), DiskError> {
+        put_key_value(self.scratch, key, &version, value);
         let location = self.log.append(at, deletion, self.scratch)?;
         self.state.index.append(key, Version { location, ..version });
         let view = self.log.view();

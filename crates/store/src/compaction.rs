@@ -172,34 +172,23 @@ fn prune(
 }
 
 fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
-    let mut moved: Vec<(Bytes, Version, Location)> = Vec::new();
+    let mut moved = Vec::new();
     let more = log.rewrite_step(
         bytes_max,
         &mut |key, revision, location| {
             let state = core.state.read();
             let versions = state.index.get(key);
-            let place = versions
-                .binary_search_by(|version| (version.main, i64::from(version.sub)).cmp(&(revision.main, revision.sub)));
+            let place = versions.binary_search_by_key(&revision, Version::revision);
             place.is_ok_and(|place| versions[place].location == location)
         },
-        &mut |key, revision, from, to| {
-            let version = Version {
-                main: revision.main,
-                sub: revision.sub as u32,
-                create_revision: 0,
-                version: 0,
-                lease: 0,
-                location: from,
-            };
-            moved.push((Bytes::copy_from_slice(key), version, to));
-        },
+        &mut |key, revision, from, to| moved.push((Bytes::copy_from_slice(key), revision, from, to)),
     )?;
     let view = log.view();
     let mut orphans = Vec::new();
     {
         let mut state = core.state.write();
-        for (key, version, to) in &moved {
-            if !state.index.relocate(key, version.main, version.sub, version.location, *to) {
+        for (key, revision, from, to) in &moved {
+            if !state.index.relocate(key, revision.main, revision.sub as u32, *from, *to) {
                 orphans.push(*to);
             }
         }

@@ -4,6 +4,7 @@
 //! bytes without decoding them, and HashKV gives etcd's number. Fields are written in the order of their numbers, and
 //! fields that are zero or empty are left out.
 
+use crate::key_index::Version;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
 pub(crate) use prost::encoding::encoded_len_varint as varint_length;
@@ -33,25 +34,16 @@ fn put_bytes(out: &mut impl BufMut, tag: u8, value: &[u8]) {
     }
 }
 
-/// The fields of a key-value.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KeyValueParts<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) create_revision: i64,
-    pub(crate) mod_revision: i64,
-    pub(crate) version: i64,
-    pub(crate) value: &'a [u8],
-    pub(crate) lease: i64,
-}
-
-/// Appends an encoded `mvccpb.KeyValue`.
-pub(crate) fn put_key_value(out: &mut impl BufMut, parts: KeyValueParts<'_>) {
-    put_bytes(out, TAG_KEY, parts.key);
-    put_int(out, 0x10, parts.create_revision);
-    put_int(out, 0x18, parts.mod_revision);
-    put_int(out, 0x20, parts.version);
-    put_bytes(out, 0x2a, parts.value);
-    put_int(out, 0x30, parts.lease);
+/// Appends the encoded `mvccpb.KeyValue` of a version. That of a deletion holds the key only.
+pub(crate) fn put_key_value(out: &mut impl BufMut, key: &[u8], version: &Version, value: &[u8]) {
+    put_bytes(out, TAG_KEY, key);
+    if !version.is_deletion() {
+        put_int(out, 0x10, version.create_revision);
+        put_int(out, 0x18, version.main);
+        put_int(out, 0x20, version.version);
+        put_bytes(out, 0x2a, value);
+        put_int(out, 0x30, version.lease);
+    }
 }
 
 /// The key of an encoded key-value as this module writes it; empty when there is none.
@@ -92,7 +84,8 @@ mod tests {
     fn check(key: &[u8], value: &[u8], numbers: [i64; 4]) {
         let [create_revision, mod_revision, version, lease] = numbers;
         let mut out = Vec::new();
-        put_key_value(&mut out, KeyValueParts { key, create_revision, mod_revision, version, value, lease });
+        let fields = Version { main: mod_revision, create_revision, version, lease, ..Version::default() };
+        put_key_value(&mut out, key, &fields, value);
         let decoded = KeyValue::decode(&out[..]).unwrap();
         let want = KeyValue {
             key: Bytes::copy_from_slice(key),

@@ -139,9 +139,8 @@ impl HashRun {
         for record in &old {
             // A deletion is kept by a compaction only exactly at its revision, and then left out.
             let kept = !record.deletion
-                && visible(state.index.get(key_of(&record.key_value)), self.reference).is_some_and(|version| {
-                    version.main == record.revision.main && i64::from(version.sub) == record.revision.sub
-                });
+                && visible(state.index.get(key_of(&record.key_value)), self.reference)
+                    .is_some_and(|version| version.revision() == record.revision);
             if kept {
                 self.add(record);
             }

@@ -4,7 +4,7 @@
 //! of its revision; should compaction overtake it, it begins again at the newest revision, or, when a revision was asked
 //! for by number, says that it is compacted.
 
-use crate::encode::{self, KeyValueParts, TAG_RANGE_KVS, put_key_value, put_varint, varint_length};
+use crate::encode::{TAG_RANGE_KVS, put_key_value, put_varint, varint_length};
 use crate::error::Error;
 use crate::key_index::Version;
 use crate::range::{KeyRange, RangeEnd};
@@ -12,6 +12,7 @@ use crate::revlog::{Location, RECORD_OVERHEAD, SegmentSet};
 use crate::state::{Core, State, decode_key_value, visible};
 use crate::tie_order;
 use bytes::Bytes;
+use prost::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::KeyValue;
@@ -361,36 +362,13 @@ fn broken(core: Option<&Arc<Core>>, error: &crate::error::DiskError) -> Error {
 /// A key-value as a keys-only answer shows it: from the index alone, so without value and without lease.
 fn keys_only(key: &[u8], version: &Version) -> Bytes {
     let mut out = Vec::with_capacity(key.len() + 24);
-    put_key_value(
-        &mut out,
-        KeyValueParts {
-            key,
-            create_revision: version.create_revision,
-            mod_revision: version.main,
-            version: version.version,
-            value: &[],
-            lease: 0,
-        },
-    );
+    put_key_value(&mut out, key, &Version { lease: 0, ..*version }, &[]);
     out.into()
 }
 
 /// A stored key-value without its value (keys-only answers that are sorted by value keep the lease, as in etcd).
 fn without_value(key_value: Bytes) -> Result<Bytes, Error> {
-    let decoded = decode_key_value(key_value)?;
-    let mut out = Vec::with_capacity(decoded.key.len() + 32);
-    encode::put_key_value(
-        &mut out,
-        KeyValueParts {
-            key: &decoded.key,
-            create_revision: decoded.create_revision,
-            mod_revision: decoded.mod_revision,
-            version: decoded.version,
-            value: &[],
-            lease: decoded.lease,
-        },
-    );
-    Ok(out.into())
+    Ok(KeyValue { value: Bytes::new(), ..decode_key_value(key_value)? }.encode_to_vec().into())
 }
 
 /// Answers a range under a lock that the caller holds; `current` is the newest revision that it may see.

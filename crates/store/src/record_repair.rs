@@ -13,6 +13,7 @@ use crate::error::DiskError;
 use crate::key_index::Version;
 use crate::range::KeyRange;
 use crate::reader::StoreReader;
+use crate::revision::Revision;
 use crate::revlog::{FORMAT_VERSION, Location, SegmentSet, decode, key_fields};
 use crate::state::Core;
 use bytes::Bytes;
@@ -140,10 +141,9 @@ impl StoreReader {
             if self.is_quarantined() || bytes >= REPLY_BYTES_MAX {
                 break;
             }
-            let place = |record: &crate::revlog::Record| (record.revision.main, record.revision.sub);
-            let wanted = (name.main, i64::from(name.sub));
-            let found = view.scan(name.main).map_while(Result::ok).find(|record| place(record) >= wanted);
-            if let Some(record) = found.filter(|record| place(record) == wanted) {
+            let wanted = Revision { main: name.main, sub: name.sub.into() };
+            let found = view.scan(name.main).map_while(Result::ok).find(|record| record.revision >= wanted);
+            if let Some(record) = found.filter(|record| record.revision == wanted) {
                 let encoded = record.encode();
                 if !reply.records.is_empty() && bytes + encoded.len() > REPLY_BYTES_MAX {
                     break;
@@ -227,7 +227,7 @@ impl Core {
 
 fn is_whole(view: &Arc<SegmentSet>, key: &[u8], version: &Version) -> bool {
     view.read(version.location).is_ok_and(|record| {
-        (record.revision.main, record.revision.sub) == (version.main, i64::from(version.sub))
+        record.revision == version.revision()
             && key_fields(record.deletion, &record.key_value).is_some_and(|fields| fields.key == key)
     })
 }

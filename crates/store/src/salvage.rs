@@ -8,7 +8,7 @@ use crate::disk::Disk;
 use crate::error::DiskError;
 use crate::home::Home;
 use crate::key_index::{KeyIndex, Version};
-use crate::revlog::{Found, Location, Record, salvage};
+use crate::revlog::{Found, Record, salvage};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
@@ -56,10 +56,8 @@ impl Salvage {
                     return Ok(());
                 }
             };
-            let version = if is_there { fields.version } else { 0 };
-            let create_revision = if is_there { fields.create_revision } else { 0 };
-            let (main, sub, lease, location) = (revision.main, revision.sub as u32, 0, Location::default());
-            index.append(fields.key, Version { main, sub, create_revision, version, lease, location });
+            let (create_revision, version) = if is_there { (fields.create_revision, fields.version) } else { (0, 0) };
+            index.append(fields.key, Version { create_revision, version, ..Version::deletion(revision) });
             Ok(())
         })?;
         for (key, revision) in lost {

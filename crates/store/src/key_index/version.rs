@@ -1,9 +1,10 @@
 //! One version of a key. Owns nothing but the numbers; a deletion is the version whose count is 0.
 
+use crate::revision::Revision;
 use crate::revlog::{LoadedEntry, Location};
 
 /// One version of a key, as far as no disk is needed to know it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version {
     /// The revision that wrote it (`mod_revision`).
     pub main: i64,
@@ -22,17 +23,26 @@ pub struct Version {
 impl From<&LoadedEntry<'_>> for Version {
     fn from(entry: &LoadedEntry<'_>) -> Self {
         Self {
-            main: entry.revision.main,
-            sub: entry.revision.sub as u32,
             create_revision: entry.create_revision,
             version: entry.version,
             lease: entry.lease,
             location: entry.location,
+            ..Self::deletion(entry.revision)
         }
     }
 }
 
 impl Version {
+    /// The deletion of a key at a revision, without a record yet.
+    pub(crate) fn deletion(revision: Revision) -> Self {
+        Self { main: revision.main, sub: revision.sub as u32, ..Self::default() }
+    }
+
+    /// Its place in history.
+    pub(crate) fn revision(&self) -> Revision {
+        Revision { main: self.main, sub: self.sub.into() }
+    }
+
     /// Whether this version says that the key is gone.
     pub fn is_deletion(&self) -> bool {
         self.version == 0
