@@ -7,7 +7,7 @@
 use crate::encode::{TAG_RANGE_KVS, put_key_value, put_varint, varint_length};
 use crate::error::Error;
 use crate::key_index::Version;
-use crate::range::{KeyRange, RangeEnd};
+use crate::range::KeyRange;
 use crate::revlog::{Location, RECORD_OVERHEAD, SegmentSet};
 use crate::state::{Core, State, decode_key_value, visible};
 use crate::tie_order;
@@ -45,7 +45,7 @@ pub struct RangeReply {
 /// The key-values of an answer: positions, read when they are sent.
 #[derive(Clone)]
 pub struct RangeItems {
-    core: Option<Arc<Core>>,
+    core: Arc<Core>,
     /// Of the field that each of them is.
     tag: u8,
     parts: Vec<Part>,
@@ -91,14 +91,14 @@ enum Part {
 }
 
 impl RangeItems {
-    fn empty() -> Self {
-        let tag = TAG_RANGE_KVS;
-        Self { core: None, tag, parts: Vec::new(), count: 0, left: 0, encoded_bytes: 0, held_bytes: 0, next: (0, 0) }
+    fn empty(core: &Arc<Core>, tag: u8) -> Self {
+        let core = core.clone();
+        Self { core, tag, parts: Vec::new(), count: 0, left: 0, encoded_bytes: 0, held_bytes: 0, next: (0, 0) }
     }
 
     /// What keys of a range hold at the newest revision, as the field `tag` of an answer.
     pub(crate) fn newest(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Self {
-        let mut items = Self { core: Some(core.clone()), tag, ..Self::empty() };
+        let mut items = Self::empty(core, tag);
         state.walk(range, state.revision, &mut |_, version| {
             version.iter().for_each(|version| items.push_stored(&state.view, version));
             ControlFlow::Continue(())
@@ -158,7 +158,7 @@ impl RangeItems {
             let found = match self.parts.get(part)? {
                 Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
                     Ok(record) => Ok(record.key_value),
-                    Err(error) => Err(self.core.as_ref().map_or(Error::Corrupt, |core| core.broken(&error))),
+                    Err(error) => Err(self.core.broken(&error)),
                 }),
                 Part::Ready(ready) => ready.get(place).map(|bytes| Ok(bytes.clone())),
             };
@@ -202,7 +202,7 @@ impl RangeItems {
 
     /// Whether an item that could not be read may be read soon; then `next_encoded` goes on with it.
     pub fn awaits_repair(&self) -> bool {
-        self.core.as_ref().is_some_and(|core| core.awaits_repair())
+        self.core.awaits_repair()
     }
 
     /// All of them decoded (for transactions, JSON, small answers).
@@ -233,6 +233,17 @@ struct Gathered {
     hits: Vec<(Bytes, Version)>,
     count: usize,
     more: bool,
+}
+
+impl Gathered {
+    fn new(core: &Arc<Core>) -> Self {
+        Self { items: RangeItems::empty(core, TAG_RANGE_KVS), hits: Vec::new(), count: 0, more: false }
+    }
+
+    /// `count`: the keys of the whole range, where they are more than were gathered.
+    fn into_reply(self, revision: i64, count: Option<i64>) -> RangeReply {
+        RangeReply { revision, count: count.unwrap_or(self.count as i64), more: self.more, items: self.items }
+    }
 }
 
 impl<'a> Plan<'a> {
@@ -268,17 +279,7 @@ impl<'a> Plan<'a> {
 
     /// Walks from `range.start` on, at most `keys_max` keys; answers where to go on.
     fn gather(&self, state: &State, range: &KeyRange, keys_max: usize, gathered: &mut Gathered) -> Option<Bytes> {
-        let mut looked = 0;
-        let mut resume = None;
-        state.walk(range, self.revision, &mut |key, version| {
-            if looked == keys_max {
-                resume = Some(Bytes::copy_from_slice(key));
-                return ControlFlow::Break(());
-            }
-            looked += 1;
-            let Some(version) = version else {
-                return ControlFlow::Continue(());
-            };
+        state.walk_turn(range, self.revision, keys_max, |key, version| {
             if self.gather_max > 0 && gathered.count == self.gather_max {
                 gathered.more = true;
                 return ControlFlow::Break(());
@@ -286,14 +287,20 @@ impl<'a> Plan<'a> {
             gathered.count += 1;
             if self.whole {
                 gathered.hits.push((Bytes::copy_from_slice(key), *version));
-            } else if self.request.keys_only {
-                gathered.items.push_ready(keys_only(key, version));
             } else {
-                gathered.items.push_stored(&state.view, version);
+                self.push(&mut gathered.items, &state.view, key, version);
             }
             ControlFlow::Continue(())
-        });
-        resume
+        })
+    }
+
+    /// Adds a key to the answer, in the form that was asked for.
+    fn push(&self, items: &mut RangeItems, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
+        if self.request.keys_only {
+            items.push_ready(keys_only(key, version));
+        } else {
+            items.push_stored(view, version);
+        }
     }
 
     /// Filters, sorts and cuts what is needed whole, as etcd does: filters first, the count stays what it was.
@@ -307,26 +314,22 @@ impl<'a> Plan<'a> {
                 && (request.min_create_revision == 0 || version.create_revision >= request.min_create_revision)
         });
         let descending = request.sort_order == SortOrder::Descend as i32;
-        let core = gathered.items.core.clone();
+        gathered.more = self.limit() > 0 && hits.len() > self.limit();
+        let mut sort_by = |field: fn(&Version) -> i64| {
+            tie_order::sort_by(&mut hits, descending, &|left, right| field(&left.1).cmp(&field(&right.1)));
+        };
         match SortTarget::try_from(request.sort_target) {
             Ok(SortTarget::Key) if descending => hits.reverse(),
-            Ok(SortTarget::Version) => {
-                tie_order::sort_by(&mut hits, descending, &|left, right| left.1.version.cmp(&right.1.version));
-            }
-            Ok(SortTarget::Create) => tie_order::sort_by(&mut hits, descending, &|left, right| {
-                left.1.create_revision.cmp(&right.1.create_revision)
-            }),
-            Ok(SortTarget::Mod) => {
-                tie_order::sort_by(&mut hits, descending, &|left, right| left.1.main.cmp(&right.1.main));
-            }
+            Ok(SortTarget::Version) => sort_by(|version| version.version),
+            Ok(SortTarget::Create) => sort_by(|version| version.create_revision),
+            Ok(SortTarget::Mod) => sort_by(|version| version.main),
             Ok(SortTarget::Value) => {
                 let mut valued = Vec::with_capacity(hits.len());
                 for (_, version) in hits {
-                    let record = view.read(version.location).map_err(|error| broken(core.as_ref(), &error))?;
+                    let record = view.read(version.location).map_err(|error| gathered.items.core.broken(&error))?;
                     valued.push((decode_key_value(record.key_value.clone())?.value, record.key_value));
                 }
                 tie_order::sort_by(&mut valued, descending, &|left, right| left.0.cmp(&right.0));
-                gathered.more = self.limit() > 0 && valued.len() > self.limit();
                 for (_, key_value) in valued.into_iter().take(self.take()) {
                     gathered.items.push_ready(if request.keys_only { without_value(key_value)? } else { key_value });
                 }
@@ -334,13 +337,8 @@ impl<'a> Plan<'a> {
             }
             _ => {}
         }
-        gathered.more = self.limit() > 0 && hits.len() > self.limit();
         for (key, version) in hits.into_iter().take(self.take()) {
-            if request.keys_only {
-                gathered.items.push_ready(keys_only(&key, &version));
-            } else {
-                gathered.items.push_stored(view, &version);
-            }
+            self.push(&mut gathered.items, view, &key, &version);
         }
         Ok(())
     }
@@ -353,10 +351,6 @@ impl<'a> Plan<'a> {
 /// The limit of a request; 0: none.
 fn limit_of(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).unwrap_or(0)
-}
-
-fn broken(core: Option<&Arc<Core>>, error: &crate::error::DiskError) -> Error {
-    core.map_or(Error::Corrupt, |core| core.broken(error))
 }
 
 /// A key-value as a keys-only answer shows it: from the index alone, so without value and without lease.
@@ -380,21 +374,15 @@ pub(crate) fn range_in(
 ) -> Result<RangeReply, Error> {
     let revision = state.read_revision(request.revision, current)?;
     let plan = Plan::new(request, revision);
-    let mut reply = RangeReply { revision: current, count: 0, more: false, items: RangeItems::empty() };
-    if request.count_only {
-        reply.count = state.count(&plan.range, revision);
-        return Ok(reply);
+    let mut gathered = Gathered::new(core);
+    if !request.count_only {
+        plan.gather(state, &plan.range, usize::MAX, &mut gathered);
     }
-    let mut gathered = Gathered { items: RangeItems::empty(), hits: Vec::new(), count: 0, more: false };
-    gathered.items.core = Some(core.clone());
-    plan.gather(state, &plan.range, usize::MAX, &mut gathered);
-    reply.count = if gathered.more { state.count(&plan.range, revision) } else { gathered.count as i64 };
+    let count = (request.count_only || gathered.more).then(|| state.count(&plan.range, revision));
     if plan.whole {
         plan.finish_whole(&state.view, &mut gathered)?;
     }
-    reply.more = gathered.more;
-    reply.items = gathered.items;
-    Ok(reply)
+    Ok(gathered.into_reply(current, count))
 }
 
 /// Runs a validated range request.
@@ -437,18 +425,18 @@ fn range_in_turns(
     revision: i64,
 ) -> Result<Option<RangeReply>, Error> {
     let plan = Plan::new(request, revision);
-    let mut gathered = Gathered { items: RangeItems::empty(), hits: Vec::new(), count: 0, more: false };
-    gathered.items.core = Some(core.clone());
+    let overtaken = || if request.revision > 0 { Err(Error::Compacted) } else { Ok(None) };
+    let mut gathered = Gathered::new(core);
     let mut range = plan.range.clone();
     // Counting what lies behind the limit, or everything for a count, is the same walk with nothing kept.
     let mut counting = request.count_only.then_some(0i64);
     loop {
         let state = core.state.read();
         if revision < state.compact_revision {
-            return if request.revision > 0 { Err(Error::Compacted) } else { Ok(None) };
+            return overtaken();
         }
         let resume = match &mut counting {
-            Some(count) => count_turn(&state, &range, revision, count),
+            Some(count) => state.count_turn(&range, revision, KEYS_PER_TURN, count),
             None => plan.gather(&state, &range, KEYS_PER_TURN, &mut gathered),
         };
         if gathered.more && counting.is_none() {
@@ -466,47 +454,21 @@ fn range_in_turns(
             None => break,
         }
     }
-    let mut reply = RangeReply { revision: current, count: 0, more: false, items: RangeItems::empty() };
-    if !request.count_only {
-        if plan.whole {
-            // Sorted and filtered answers are read under one view; the positions gathered in turns stay right in it
-            // unless segments were rewritten in between, so they are looked up again.
-            let state = core.state.read();
-            if revision < state.compact_revision {
-                return if request.revision > 0 { Err(Error::Compacted) } else { Ok(None) };
-            }
-            for (key, version) in &mut gathered.hits {
-                if let Some(found) = visible(state.index.get(key), revision) {
-                    *version = *found;
-                }
-            }
-            let view = state.view.clone();
-            drop(state);
-            plan.finish_whole(&view, &mut gathered)?;
+    if plan.whole && !request.count_only {
+        // Sorted and filtered answers are read under one view; the positions gathered in turns stay right in it
+        // unless segments were rewritten in between, so they are looked up again.
+        let state = core.state.read();
+        if revision < state.compact_revision {
+            return overtaken();
         }
-        reply.more = gathered.more;
-        reply.items = gathered.items;
-    }
-    reply.count = counting.unwrap_or(gathered.count as i64);
-    Ok(Some(reply))
-}
-
-/// One turn of counting at an old revision; answers where to go on.
-fn count_turn(state: &State, range: &KeyRange, revision: i64, count: &mut i64) -> Option<Bytes> {
-    if matches!(range.end, RangeEnd::Single) {
-        *count += i64::from(visible(state.index.get(&range.start), revision).is_some());
-        return None;
-    }
-    let mut looked = 0;
-    let mut resume = None;
-    state.walk(range, revision, &mut |key, version| {
-        if looked == KEYS_PER_TURN {
-            resume = Some(Bytes::copy_from_slice(key));
-            return ControlFlow::Break(());
+        for (key, version) in &mut gathered.hits {
+            if let Some(found) = visible(state.index.get(key), revision) {
+                *version = *found;
+            }
         }
-        looked += 1;
-        *count += i64::from(version.is_some());
-        ControlFlow::Continue(())
-    });
-    resume
+        let view = state.view.clone();
+        drop(state);
+        plan.finish_whole(&view, &mut gathered)?;
+    }
+    Ok(Some(gathered.into_reply(current, counting)))
 }

@@ -198,11 +198,22 @@ impl State {
             return self.index.count_live(range) as i64;
         }
         let mut count = 0;
-        self.walk(range, revision, &mut |_, version| {
-            count += i64::from(version.is_some());
-            ControlFlow::Continue(())
-        });
+        self.count_turn(range, revision, usize::MAX, &mut count);
         count
+    }
+
+    /// One turn of counting key by key; answers where to go on.
+    pub(crate) fn count_turn(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        keys_max: usize,
+        count: &mut i64,
+    ) -> Option<Bytes> {
+        self.walk_turn(range, revision, keys_max, |_, _| {
+            *count += 1;
+            ControlFlow::Continue(())
+        })
     }
 
     /// Visits keys of a range in order, with what is visible of them at a revision. Keys of which nothing is are passed by where that
@@ -213,6 +224,27 @@ impl State {
         } else {
             self.index.walk(range, &mut |key, versions| visit(key, visible(versions, revision)));
         }
+    }
+
+    /// One turn of a walk: looks at `keys_max` keys at the most, and visits those that exist at the revision. Answers the key at
+    /// which the next turn begins.
+    pub(crate) fn walk_turn(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        keys_max: usize,
+        mut visit: impl FnMut(&[u8], &Version) -> ControlFlow<()>,
+    ) -> Option<Bytes> {
+        let (mut looked, mut resume) = (0, None);
+        self.walk(range, revision, &mut |key, version| {
+            if looked == keys_max {
+                resume = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
+            looked += 1;
+            version.map_or(ControlFlow::Continue(()), |version| visit(key, version))
+        });
+        resume
     }
 
     /// Whether some member's store is full: what would make it grow is refused.
