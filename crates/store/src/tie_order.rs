@@ -53,11 +53,17 @@ impl<T> Sorter<'_, T> {
 
     fn insertion(&mut self, from: usize, to: usize) {
         for next in from + 1..to {
-            let mut at = next;
-            while at > from && self.less(at, at - 1) {
-                self.data.swap(at, at - 1);
-                at -= 1;
+            self.swap_while_less((from + 1..=next).rev());
+        }
+    }
+
+    /// At one place after the other, swaps an element with the one before it, until two are in order.
+    fn swap_while_less(&mut self, places: impl Iterator<Item = usize>) {
+        for place in places {
+            if !self.less(place, place - 1) {
+                return;
             }
+            self.data.swap(place, place - 1);
         }
     }
 
@@ -137,56 +143,39 @@ impl<T> Sorter<'_, T> {
 
     /// Moves what is less than the pivot before it; answers its place, and whether nothing had to move.
     fn partition(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
-        self.data.swap(from, pivot);
-        let (mut low, mut high) = (from + 1, to - 1);
-        while low <= high && self.less(low, from) {
-            low += 1;
-        }
-        while low <= high && !self.less(high, from) {
-            high -= 1;
-        }
-        if low > high {
-            self.data.swap(high, from);
-            return (high, true);
-        }
-        self.data.swap(low, high);
-        low += 1;
-        high -= 1;
-        loop {
-            while low <= high && self.less(low, from) {
-                low += 1;
-            }
-            while low <= high && !self.less(high, from) {
-                high -= 1;
-            }
-            if low > high {
-                break;
-            }
-            self.data.swap(low, high);
-            low += 1;
-            high -= 1;
-        }
-        self.data.swap(high, from);
-        (high, false)
+        let (behind, has_moved) = self.split(from, to, pivot, |sorter, at| sorter.less(at, from));
+        self.data.swap(behind - 1, from);
+        (behind - 1, !has_moved)
     }
 
     /// Splits into what equals the pivot and what is greater; answers where the latter begins.
     fn partition_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
+        self.split(from, to, pivot, |sorter, at| !sorter.less(from, at)).0
+    }
+
+    /// Moves the pivot to `from`, and the elements that go first right behind it. Answers where the others begin, and whether
+    /// any had to move.
+    fn split(
+        &mut self,
+        from: usize,
+        to: usize,
+        pivot: usize,
+        goes_first: impl Fn(&mut Self, usize) -> bool,
+    ) -> (usize, bool) {
         self.data.swap(from, pivot);
-        let (mut low, mut high) = (from + 1, to - 1);
+        let (mut low, mut high, mut has_moved) = (from + 1, to - 1, false);
         loop {
-            while low <= high && !self.less(from, low) {
+            while low <= high && goes_first(self, low) {
                 low += 1;
             }
-            while low <= high && self.less(from, high) {
+            while low <= high && !goes_first(self, high) {
                 high -= 1;
             }
             if low > high {
-                return low;
+                return (low, has_moved);
             }
             self.data.swap(low, high);
-            low += 1;
-            high -= 1;
+            (low, high, has_moved) = (low + 1, high - 1, true);
         }
     }
 
@@ -204,22 +193,8 @@ impl<T> Sorter<'_, T> {
                 return false;
             }
             self.data.swap(at, at - 1);
-            if at - from >= 2 {
-                for place in (from + 1..at).rev() {
-                    if !self.less(place, place - 1) {
-                        break;
-                    }
-                    self.data.swap(place, place - 1);
-                }
-            }
-            if to - at >= 2 {
-                for place in at + 1..to {
-                    if !self.less(place, place - 1) {
-                        break;
-                    }
-                    self.data.swap(place, place - 1);
-                }
-            }
+            self.swap_while_less((from + 1..at).rev());
+            self.swap_while_less(at + 1..to);
         }
         false
     }
