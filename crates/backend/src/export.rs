@@ -31,7 +31,7 @@ impl BucketPairs for Source {
         match self {
             Self::Listed(pairs) => Ok(pairs.next().map(|(key, value)| (key.into(), value.into()))),
             Self::Leases(leases) => Ok(leases.next().map(|(id, ttl)| lease_pair(id, ttl))),
-            Self::Records(records) => Ok(records.next()?.map(|record| {
+            Self::Records(records) => Ok(records.next().transpose()?.map(|record| {
                 let (key, length) = record.revision.bucket_key(record.deletion);
                 (Bytes::copy_from_slice(&key[..length]), record.key_value)
             })),

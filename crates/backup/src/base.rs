@@ -51,7 +51,7 @@ pub fn write(
     encoded.chunks(PIECE_BYTES).try_for_each(|part| put(Kind::Checkpoint, part))?;
     let mut records = moment.records()?;
     let mut list = Vec::new();
-    while let Some(record) = records.next()? {
+    while let Some(record) = records.next().transpose()? {
         let Revision { main, sub } = record.revision;
         put_message(&mut list, &BackupRecord { main, sub, deletion: record.deletion, key_value: record.key_value });
         if list.len() >= PIECE_BYTES {

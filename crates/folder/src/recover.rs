@@ -129,11 +129,7 @@ fn is_corrupt(error: &anyhow::Error) -> bool {
 }
 
 fn each_record(store: &Store, take: &mut dyn FnMut(Record) -> Result<(), DiskError>) -> anyhow::Result<()> {
-    let mut records = store.moment().records()?;
-    while let Some(record) = records.next()? {
-        take(record)?;
-    }
-    Ok(())
+    Ok(store.moment().records()?.try_for_each(|record| take(record?))?)
 }
 
 fn read_log(folders: &Folders) -> anyhow::Result<(Identity, Recovered)> {

@@ -12,7 +12,7 @@ use crate::compaction_hashes::HashKv;
 use crate::encode::key_of;
 use crate::error::Error;
 use crate::range::{KeyRange, RangeEnd};
-use crate::revlog::{Record, Scan};
+use crate::revlog::{Record, Records};
 use crate::state::{Core, State, visible};
 use bytes::Bytes;
 use std::ops::ControlFlow;
@@ -28,7 +28,7 @@ const RUNS_MAX: usize = 8;
 
 /// One hashing of the history, in pieces.
 pub(crate) struct HashRun {
-    scan: Scan,
+    scan: Records,
     sum: u32,
     /// The revision hashed.
     revision: i64,

@@ -4,7 +4,7 @@
 //! against the store that it reads, never against one that was installed meanwhile.
 
 use crate::error::Error;
-use crate::revlog::Scan;
+use crate::revlog::{RECORD_OVERHEAD, Records};
 use crate::state::Core;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Acquire;
 /// One pass over the records as they were at its beginning.
 pub struct Scrub {
     core: Arc<Core>,
-    scan: Scan,
+    scan: Records,
     installs: u64,
 }
 
@@ -39,7 +39,7 @@ impl Scrub {
         while bytes < bytes_max {
             match self.scan.next() {
                 None => return Ok(Scrubbed::Ended(bytes)),
-                Some(Ok(record)) => bytes += record.key_value.len() as u64 + RECORD_OVERHEAD_BYTES,
+                Some(Ok(record)) => bytes += (record.key_value.len() + RECORD_OVERHEAD) as u64,
                 Some(Err(_)) if self.core.installs.load(Acquire) != self.installs => return Ok(Scrubbed::Ended(bytes)),
                 Some(Err(error)) => return Err(self.core.broken(&error)),
             }
@@ -47,6 +47,3 @@ impl Scrub {
         Ok(Scrubbed::Bytes(bytes))
     }
 }
-
-/// A record's frame, bytes.
-const RECORD_OVERHEAD_BYTES: u64 = 21;

@@ -180,7 +180,7 @@ fn on_nfs_a_store_is_replaced_while_it_is_read() {
     receiver.checkpoint().unwrap();
     assert_eq!(disk.list_folders("store").unwrap().len(), 2, "the backup reads on");
     let mut records = backup.records().unwrap();
-    assert_eq!(std::iter::from_fn(|| records.next().unwrap()).count(), 199);
+    assert_eq!(records.by_ref().map(Result::unwrap).count(), 199);
     drop((records, backup));
     receiver.checkpoint().unwrap();
     assert_eq!(disk.list_folders("store").unwrap().len(), 1);

@@ -134,20 +134,18 @@ impl Opening {
         let records_end = u32::try_from(length).map_err(|_| segment.corrupt(length, "a segment beyond 4 GiB"))?;
         let mut dead = Deaths::of(&segment, reference)?;
         let mut span = Span::default();
-        let mut footer = FooterBuilder::default();
-        let mut contents = Contents::default();
+        let mut summary = Summary::default();
         let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, length);
         while let Some(record) = blocks.next() {
             let record = record?;
             span.push(record.parts.revision.main, record.offset);
-            contents.push(record.bytes);
-            let fields = push_record(&segment, &mut footer, &record)?;
+            let fields = summary.push(&segment, &record)?;
             let location = Location { segment: segment.id(), offset: record.offset, length: record.bytes.len() as u32 };
             self.tell(&segment, record.parts.revision, location, &fields, &mut dead, tell)?;
         }
         self.take_deaths(&segment, dead)?;
-        segment.set_records(span, records_end, false, contents);
-        Ok((segment, footer))
+        segment.set_records(span, records_end, false, summary.contents);
+        Ok((segment, summary.footer))
     }
 
     fn take_deaths(&mut self, segment: &Segment, mut dead: Deaths) -> Result<(), DiskError> {
@@ -240,15 +238,14 @@ impl Deaths {
 /// Makes a sealed segment's footer again from its records and puts it back. The footer's length must make up exactly
 /// for the rest of the file, which it cannot when a record is missing or broken.
 pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<Footer, DiskError> {
-    let mut footer = FooterBuilder::default();
-    let mut contents = Contents::default();
+    let mut summary = Summary::default();
     let mut records_end = HEADER_BYTES;
     let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, segment.written());
     let is_at_end = |footer: &FooterBuilder, records_end: u32| {
         u64::from(records_end) + (footer.entries().len() + TRAILER_BYTES) as u64 == reference.length
     };
     // The end is told by its place first: behind it stand keys, which may look like records.
-    while !is_at_end(&footer, records_end)
+    while !is_at_end(&summary.footer, records_end)
         && let Some(record) = blocks.next()
     {
         let record = match record {
@@ -257,10 +254,10 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
             Err(DiskError::Corrupt { .. }) => break,
             Err(error) => return Err(error),
         };
-        push_record(segment, &mut footer, &record)?;
-        contents.push(record.bytes);
+        summary.push(segment, &record)?;
         records_end = record.offset + record.bytes.len() as u32;
     }
+    let Summary { footer, contents } = summary;
     let bytes = footer.finish(records_end);
     if u64::from(records_end) + bytes.len() as u64 != reference.length {
         let what = "neither a whole record nor the end of the records, and the segment's footer is broken too";
@@ -270,18 +267,24 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
         return Err(segment.corrupt(records_end.into(), OTHER_RECORDS));
     }
     segment.repair_footer(&bytes, records_end)?;
-    let count = footer.count();
-    Ok(Footer { records_end, entries: footer.into_entries(), count })
+    Ok(Footer { records_end, count: footer.count(), entries: footer.into_entries() })
 }
 
-fn push_record<'a>(
-    segment: &Segment,
-    footer: &mut FooterBuilder,
-    record: &'a Verified<'_>,
-) -> Result<KeyFields<'a>, DiskError> {
-    let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
-        return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));
-    };
-    footer.push(record.parts.revision, record.parts.deletion, &fields, record.bytes.len() as u32);
-    Ok(fields)
+/// What follows from the records of a segment, taken one after the other.
+#[derive(Default)]
+pub(super) struct Summary {
+    pub(super) footer: FooterBuilder,
+    pub(super) contents: Contents,
+}
+
+impl Summary {
+    /// Counts the next record in, and answers its fields.
+    pub(super) fn push<'a>(&mut self, segment: &Segment, record: &'a Verified<'_>) -> Result<KeyFields<'a>, DiskError> {
+        let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
+            return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));
+        };
+        self.footer.push(record.parts.revision, record.parts.deletion, &fields, record.bytes.len() as u32);
+        self.contents.push(record.bytes);
+        Ok(fields)
+    }
 }

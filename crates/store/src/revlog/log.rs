@@ -132,30 +132,10 @@ impl RevLog {
                 leftovers.waiting.push(path);
             }
         }
-        let active = growing.map(|(segment, footer)| {
-            let synced_length = segment.written();
-            Active { segment, footer, synced_length }
-        });
-        let dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
-        let mut log = Self {
-            disk,
-            config,
-            sealed,
-            active,
-            dead,
-            retired: Vec::new(),
-            leftovers,
-            rewriting: None,
-            loose: BTreeSet::new(),
-            next_id: last_id.saturating_add(1),
-            sizes: Sizes::default(),
-            unsynced: Vec::new(),
-            names_changed: false,
-            last,
-            view: SegmentSet::new(&folder, Vec::new(), []),
-            folder,
-            has_failed: false,
-        };
+        let mut log =
+            Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
+        log.active = growing.map(|(segment, footer)| Active { synced_length: segment.written(), segment, footer });
+        log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
         log.renew_view();
         Ok(log)
     }
@@ -169,7 +149,11 @@ impl RevLog {
         segments: &[SegmentRef],
     ) -> Self {
         let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
-        let view = SegmentSet::new(folder, found, []);
+        // Appending to it ends in an error: the files below the folder are not its own.
+        Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
+    }
+
+    fn empty(disk: Arc<dyn Disk>, folder: &str, config: RevLogConfig) -> Self {
         Self {
             disk,
             folder: folder.to_string(),
@@ -186,9 +170,8 @@ impl RevLog {
             unsynced: Vec::new(),
             names_changed: false,
             last: Revision::default(),
-            view,
-            // Appending to it ends in an error: the files below the folder are not its own.
-            has_failed: true,
+            view: SegmentSet::new(folder, Vec::new(), []),
+            has_failed: false,
         }
     }
 

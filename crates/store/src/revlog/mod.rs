@@ -28,7 +28,6 @@ mod tests;
 pub use log::{RevLog, RevLogConfig};
 pub use record::{LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
-pub use scan::Scan;
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 

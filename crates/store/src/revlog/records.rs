@@ -1,8 +1,7 @@
-//! All records that a list of segments names and does not call dead, in revision order: first their lengths, then they
-//! themselves.
+//! A pass over records in revision order: from some revision on, or those that a list of segments names and does not call dead.
 //!
-//! Owns the passing over of dead records. Does not own which are dead (the list says it). Invariant: both passes tell the
-//! same records, whatever the writer does in the meantime, because neither a sealed segment nor the part of a growing one
+//! Owns the passing over of dead records. Does not own which are dead (the list says it). Invariant: two passes over one list tell
+//! the same records, whatever the writer does in the meantime, because neither a sealed segment nor the part of a growing one
 //! that the list covers ever changes.
 
 use super::dead::DeadRecords;
@@ -34,22 +33,23 @@ pub struct RecordLength {
 /// A segment that is to be passed over.
 struct Part {
     segment: Arc<Segment>,
-    /// Where its records end.
-    end: u64,
+    blocks: Blocks,
     is_sealed: bool,
     dead: Peekable<IntoIter<u32>>,
 }
 
 impl Part {
-    fn is_dead(&mut self, offset: u32) -> bool {
-        self.dead.next_if_eq(&offset).is_some()
+    fn new(segment: &Arc<Segment>, start: u32, end: u64, dead: Vec<u32>) -> Self {
+        let blocks = Blocks::new(segment.clone(), start, end);
+        Self { segment: segment.clone(), blocks, is_sealed: false, dead: dead.into_iter().peekable() }
     }
 }
 
 /// A pass over records.
 pub struct Records {
     parts: VecDeque<Part>,
-    current: Option<(Part, Blocks)>,
+    /// Records below this revision are left out.
+    from: i64,
 }
 
 impl Records {
@@ -65,32 +65,18 @@ impl Records {
                 return Err(segment.corrupt(0, "dead records that cannot be read"));
             };
             let end = if reference.sealed { segment.records_end().into() } else { reference.length };
-            let dead = dead.into_iter().peekable();
-            parts.push_back(Part { segment: segment.clone(), end, is_sealed: reference.sealed, dead });
+            parts.push_back(Part { is_sealed: reference.sealed, ..Part::new(segment, HEADER_BYTES, end, dead) });
         }
-        Ok(Self { parts, current: None })
+        Ok(Self { parts, from: i64::MIN })
     }
 
-    /// The next record; `None` at the end. After an error nothing follows.
-    #[expect(clippy::should_implement_trait, reason = "a pass that failed is not an iterator that ended")]
-    pub fn next(&mut self) -> Result<Option<Record>, DiskError> {
-        loop {
-            if self.current.is_none() {
-                let Some(part) = self.parts.pop_front() else { return Ok(None) };
-                let blocks = Blocks::new(part.segment.clone(), HEADER_BYTES, part.end);
-                self.current = Some((part, blocks));
-            }
-            let (part, blocks) = self.current.as_mut().expect("made above");
-            match blocks.next() {
-                None => self.current = None,
-                Some(Ok(record)) if part.is_dead(record.offset) => {}
-                Some(Ok(record)) => return Ok(Some(record.parts.to_record(record.bytes))),
-                Some(Err(error)) => {
-                    self.parts.clear();
-                    return Err(error);
-                }
-            }
-        }
+    /// Over all records from revision `from` on, dead or not.
+    pub(super) fn from_revision(segments: &[Arc<Segment>], from: i64) -> Self {
+        let part = |segment: &Arc<Segment>| {
+            let (start, end) = segment.records_from(from)?;
+            Some(Part::new(segment, start, end.into(), Vec::new()))
+        };
+        Self { parts: segments.iter().filter_map(part).collect(), from }
     }
 
     /// Tells the lengths of all records that `next` would tell. Of sealed segments only the footers are read.
@@ -105,21 +91,41 @@ impl Records {
                     };
                     let (revision, deletion) = (entry.revision, entry.deletion);
                     let key_value_bytes = (entry.length as usize).saturating_sub(RECORD_OVERHEAD);
-                    if !part.is_dead(entry.offset) {
+                    if part.dead.next_if_eq(&entry.offset).is_none() {
                         each(RecordLength { revision, deletion, key_value_bytes });
                     }
                 }
                 continue;
             }
-            let mut blocks = Blocks::new(part.segment.clone(), HEADER_BYTES, part.end);
-            while let Some(record) = blocks.next() {
+            while let Some(record) = part.blocks.next() {
                 let record = record?;
-                if !part.is_dead(record.offset) {
+                if part.dead.next_if_eq(&record.offset).is_none() {
                     let (revision, deletion) = (record.parts.revision, record.parts.deletion);
                     each(RecordLength { revision, deletion, key_value_bytes: record.payload().len() });
                 }
             }
         }
         Ok(())
+    }
+}
+
+/// After an error nothing follows.
+impl Iterator for Records {
+    type Item = Result<Record, DiskError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let Part { blocks, dead, .. } = self.parts.front_mut()?;
+            match blocks.next() {
+                None => drop(self.parts.pop_front()),
+                Some(Ok(record)) if record.parts.revision.main < self.from => {}
+                Some(Ok(record)) if dead.next_if_eq(&record.offset).is_some() => {}
+                Some(Ok(record)) => return Some(Ok(record.parts.to_record(record.bytes))),
+                Some(Err(error)) => {
+                    self.parts.clear();
+                    return Some(Err(error));
+                }
+            }
+        }
     }
 }

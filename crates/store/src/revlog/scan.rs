@@ -3,15 +3,12 @@
 //! Owns block-wise reading and its verification. Does not own where a segment's bytes are. Invariant: every record that
 //! is told was verified, and after an error nothing follows.
 
-use super::contents::Contents;
-use super::footer::FooterBuilder;
-use super::load::{OTHER_RECORDS, read_footer, rebuild_footer};
-use super::record::{FRAME_BYTES, Parts, Record, decode, framed_length, key_fields};
+use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
+use super::record::{FRAME_BYTES, Parts, decode, framed_length};
 use super::segment::{HEADER_BYTES, Segment};
 use crate::disk::Disk;
 use crate::error::DiskError;
 use quorate_proto::quoratepb::SegmentRef;
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -110,45 +107,6 @@ pub(crate) fn copy_records(
     Ok(position)
 }
 
-/// A pass over the records in revision order, reading large blocks.
-pub struct Scan {
-    from: i64,
-    parts: VecDeque<(Arc<Segment>, u32, u32)>,
-    blocks: Option<Blocks>,
-}
-
-impl Scan {
-    pub(crate) fn new(segments: &[Arc<Segment>], from: i64) -> Self {
-        let part = |segment: &Arc<Segment>| {
-            let (start, end) = segment.records_from(from)?;
-            Some((segment.clone(), start, end))
-        };
-        Self { from, parts: segments.iter().filter_map(part).collect(), blocks: None }
-    }
-}
-
-impl Iterator for Scan {
-    type Item = Result<Record, DiskError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if self.blocks.is_none() {
-                let (segment, start, end) = self.parts.pop_front()?;
-                self.blocks = Some(Blocks::new(segment, start, end.into()));
-            }
-            match self.blocks.as_mut().and_then(Blocks::next) {
-                None => self.blocks = None,
-                Some(Ok(record)) if record.parts.revision.main < self.from => {}
-                Some(Ok(record)) => return Some(Ok(record.parts.to_record(record.bytes))),
-                Some(Err(error)) => {
-                    self.parts.clear();
-                    return Some(Err(error));
-                }
-            }
-        }
-    }
-}
-
 /// Verifies the part of a segment that `reference` names, before its bytes go to somebody who would find it broken.
 pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<(), DiskError> {
     let end = if reference.sealed { segment.records_end().into() } else { reference.length };
@@ -185,23 +143,17 @@ pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentR
         };
         end = footer.records_end.into();
     }
-    let mut expected = FooterBuilder::default();
-    let mut contents = Contents::default();
+    let mut summary = Summary::default();
     let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
     while let Some(record) = blocks.next() {
-        let record = record?;
-        let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
-            return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));
-        };
-        expected.push(record.parts.revision, record.parts.deletion, &fields, record.bytes.len() as u32);
-        contents.push(record.bytes);
+        summary.push(&segment, &record?)?;
     }
     if reference.sealed {
-        let expected = expected.finish(end as u32);
+        let expected = summary.footer.finish(end as u32);
         if segment.read(end, (reference.length - end) as usize)? != expected {
             return Err(segment.corrupt(end, "a footer that does not belong to the records"));
         }
-        if !contents.are(&reference.contents) {
+        if !summary.contents.are(&reference.contents) {
             return Err(segment.corrupt(end, OTHER_RECORDS));
         }
     } else if segment.written() != reference.length {

@@ -147,10 +147,14 @@ impl Segment {
     pub(crate) fn create(disk: &dyn Disk, folder: &str, id: u32) -> Result<Arc<Self>, DiskError> {
         let path = segment_path(folder, id);
         let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
-        let state = State { records_end: HEADER_BYTES, buffer: encode_header(id).to_vec(), ..State::default() };
-        let (written, state) = (AtomicU64::new(0), Mutex::new(state));
-        let is_deleted = AtomicBool::new(false);
-        Ok(Arc::new(Self { id, path, file, written, state, condition: Condition::default(), is_deleted }))
+        Ok(Self::new(id, path, file, 0, encode_header(id).to_vec()))
+    }
+
+    /// A segment of `written` bytes in the file and `buffer` behind them.
+    fn new(id: u32, path: String, file: Arc<dyn DiskFile>, written: u64, buffer: Vec<u8>) -> Arc<Self> {
+        let state = Mutex::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
+        let (written, is_deleted) = (AtomicU64::new(written), AtomicBool::new(false));
+        Arc::new(Self { id, path, file, written, state, condition: Condition::default(), is_deleted })
     }
 
     /// An existing file of which at most `length` bytes belong to the segment: what follows is cut off. The header is
@@ -168,12 +172,9 @@ impl Segment {
             file.set_len(length).map_err(|error| DiskError::io(&path, error))?;
             file_length = length;
         }
-        let state = State { records_end: HEADER_BYTES, ..State::default() };
-        let (written, state) = (AtomicU64::new(file_length), Mutex::new(state));
-        let is_deleted = AtomicBool::new(false);
-        let segment = Self { id, path, file, written, state, condition: Condition::default(), is_deleted };
+        let segment = Self::new(id, path, file, file_length, Vec::new());
         segment.check_header()?;
-        Ok(Arc::new(segment))
+        Ok(segment)
     }
 
     fn check_header(&self) -> Result<(), DiskError> {

@@ -4,7 +4,7 @@
 //! view never changes; segments that were rewritten stay readable through it, out of the order, until they are deleted.
 
 use super::record::{Location, Record};
-use super::scan::Scan;
+use super::records::Records;
 use super::segment::{Segment, segment_path};
 use crate::error::DiskError;
 use std::sync::Arc;
@@ -51,8 +51,8 @@ impl SegmentSet {
     }
 
     /// Records from revision `from` (main) on, in order, to the end of what was appended when the scan began.
-    pub fn scan(self: &Arc<Self>, from: i64) -> Scan {
-        Scan::new(&self.ordered, from)
+    pub fn scan(self: &Arc<Self>, from: i64) -> Records {
+        Records::from_revision(&self.ordered, from)
     }
 
     /// Where the files are.
