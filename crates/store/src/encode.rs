@@ -5,7 +5,7 @@
 //! fields that are zero or empty are left out.
 
 use crate::key_index::Version;
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
 pub(crate) use prost::encoding::encoded_len_varint as varint_length;
 
@@ -17,6 +17,16 @@ pub(crate) const TAG_RANGE_KVS: u8 = 0x12;
 /// Appends a varint.
 pub(crate) fn put_varint(out: &mut impl BufMut, value: u64) {
     encode_varint(value, out);
+}
+
+/// A `u32`, little endian. The caller has checked the length.
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    (&bytes[offset..]).get_u32_le()
+}
+
+/// The same for a `u64`.
+pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    (&bytes[offset..]).get_u64_le()
 }
 
 fn put_int(out: &mut impl BufMut, tag: u8, value: i64) {

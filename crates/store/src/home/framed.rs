@@ -9,6 +9,7 @@
 //! ```
 
 use crate::disk::{Disk, read_exact_at};
+use crate::encode::{u32_at, u64_at};
 use crate::error::DiskError;
 use std::io;
 
@@ -43,7 +44,7 @@ fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskErr
         return Err(DiskError::corrupt(path, bytes.len() as u64, what));
     }
     let body = bytes.split_off(HEADER_BYTES);
-    let number = |offset: usize| u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"));
+    let number = |offset: usize| u32_at(&bytes, offset);
     if bytes[..4] != kind.magic {
         return Err(DiskError::corrupt(
             path,
@@ -51,7 +52,7 @@ fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskErr
             format!("a magic number {:02x?}, expected {:02x?}", &bytes[..4], kind.magic),
         ));
     }
-    let length = u64::from(number(8)) | u64::from(number(12)) << 32;
+    let length = u64_at(&bytes, 8);
     if length != body.len() as u64 {
         return Err(DiskError::corrupt(path, 8, format!("a body of {} bytes, expected {length}", body.len())));
     }

@@ -13,6 +13,7 @@
 //! ```
 
 use crate::disk::Disk;
+use crate::encode::u32_at;
 use crate::error::DiskError;
 use crate::revlog::{
     CONTENTS_BYTES, RUN_BYTES_MAX, RunDigest, Runs, Segment, SegmentSet, is_complete, run_digest, segment_path,
@@ -184,12 +185,11 @@ impl Known {
             let Some((head, digests)) = piece.split_at_checked(HEAD_BYTES) else {
                 return Err(corrupt(format!("{} bytes, expected at least {HEAD_BYTES}", piece.len())));
             };
-            let number = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-            if number(0) != FORMAT_VERSION {
-                let (path, found) = (STREAM.to_owned(), number(0));
+            if u32_at(head, 0) != FORMAT_VERSION {
+                let (path, found) = (STREAM.to_owned(), u32_at(head, 0));
                 return Err(DiskError::Version { path, found, supported: FORMAT_VERSION });
             }
-            self.run_bytes = number(4).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
+            self.run_bytes = u32_at(head, 4).clamp(RUN_BYTES_MIN, RUN_BYTES_MAX);
             rest = digests;
         }
         let room = RUNS_MAX.saturating_sub(self.digests.len());

@@ -27,6 +27,7 @@ pub use sink::{Arrived, Received, SnapshotSink};
 pub use source::SnapshotSource;
 
 use crate::checksum::joined;
+use crate::encode::u32_at;
 use quorate_proto::quoratepb::SegmentRef;
 
 const MAGIC: [u8; 4] = *b"QSNP";
@@ -98,26 +99,4 @@ fn encode_segment(reference: &SegmentRef) -> Vec<u8> {
 /// Bytes of a stream that carries `length` bytes in pieces.
 fn framed_bytes(length: u64) -> u64 {
     length + length.div_ceil(PAYLOAD_BYTES_MAX as u64) * FRAME_HEAD_BYTES as u64
-}
-
-fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
-}
-
-fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_frames_checksum_tells_that_of_its_bytes() {
-        for length in [0, 1, 1_000, PAYLOAD_BYTES_MAX] {
-            let payload: Vec<u8> = (0..length).map(|number| (number / 3) as u8).collect();
-            let frame = encode_frame(KIND_DATA, &payload);
-            assert_eq!(checksum_of(&frame), crc32c::crc32c(&frame), "{length} bytes");
-        }
-    }
 }

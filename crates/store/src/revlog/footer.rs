@@ -9,8 +9,8 @@
 //! trailer: footer offset u32 | footer length u32 | entries u32 | footer crc32c u32 | "QIDX" | trailer crc32c u32
 //! ```
 
-use super::record::{KeyFields, Reader, u32_at};
-use crate::encode::put_varint;
+use super::record::{KeyFields, Reader};
+use crate::encode::{put_varint, u32_at};
 use crate::revision::Revision;
 use std::iter;
 

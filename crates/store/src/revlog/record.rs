@@ -8,6 +8,7 @@
 //! Little endian; the checksum covers everything after itself, the body begins with the flags, flag bit 0 marks a
 //! deletion. All before the payload is of one length, so that a location tells how long the payload is.
 
+use crate::encode::{u32_at, u64_at};
 use crate::revision::Revision;
 use bytes::Bytes;
 use prost::encoding::decode_varint;
@@ -144,9 +145,8 @@ pub(crate) fn parts_of(bytes: &[u8]) -> Option<Parts> {
     if flags & !FLAG_DELETION != 0 || bytes.len() < RECORD_OVERHEAD {
         return None;
     }
-    let main = i64::from_le_bytes(bytes[9..17].try_into().expect("eight bytes"));
     Some(Parts {
-        revision: Revision { main, sub: u32_at(bytes, 17).into() },
+        revision: Revision { main: u64_at(bytes, 9) as i64, sub: u32_at(bytes, 17).into() },
         deletion: flags & FLAG_DELETION != 0,
         payload: RECORD_OVERHEAD..bytes.len(),
     })
@@ -172,11 +172,6 @@ pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'
         }
     }
     Some(if deletion { KeyFields { create_revision: 0, version: 0, lease: 0, ..fields } } else { fields })
-}
-
-/// A `u32`, little endian. The caller has checked the length.
-pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
 /// Reads numbers and byte strings from a slice; `None` when it ends too early.

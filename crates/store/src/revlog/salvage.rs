@@ -10,10 +10,11 @@
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::record::{
-    FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of, u32_at,
+    FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of,
 };
 use super::segment::{HEADER_BYTES, segment_path};
 use crate::disk::Disk;
+use crate::encode::u32_at;
 use crate::error::DiskError;
 use crate::revision::Revision;
 use quorate_proto::quoratepb::SegmentRef;
@@ -219,8 +220,7 @@ impl<'a> Pass<'a> {
     /// What a broken record says of itself, if that can be: most damage is in values, which are the longest part. Where it says
     /// that it ends there must be the next record, or the end; up to `more` of those that follow may be broken in the same way.
     fn remainder_at(&self, offset: usize, more: usize) -> Option<(Revision, bool, KeyFields<'a>, usize)> {
-        let rest = self.bytes.get(offset..).filter(|rest| rest.len() >= RECORD_OVERHEAD)?;
-        let record = rest.get(..usize::try_from(framed_length(rest)).ok()?)?;
+        let record = self.framed_at(offset)?;
         let Parts { revision, deletion, payload } = parts_of(record)?;
         let fields = key_fields(deletion, &record[payload])?;
         let is_likely = revision > self.last && revision.main <= self.newest && !fields.key.is_empty();
@@ -238,6 +238,12 @@ impl<'a> Pass<'a> {
         is_bounded.then_some((revision, deletion, fields, record.len()))
     }
 
+    /// The bytes that the frame at `offset` claims for its record, if they are all there.
+    fn framed_at(&self, offset: usize) -> Option<&'a [u8]> {
+        let rest = self.bytes.get(offset..).filter(|rest| rest.len() >= RECORD_OVERHEAD)?;
+        rest.get(..usize::try_from(framed_length(rest)).ok()?)
+    }
+
     fn is_dead(&self, offset: usize) -> bool {
         u32::try_from(offset).is_ok_and(|offset| self.dead.binary_search(&offset).is_ok())
     }
@@ -245,10 +251,8 @@ impl<'a> Pass<'a> {
     /// The record that begins at `offset`, if one does that may come next. What costs least is looked at first: a gap is gone
     /// through byte by byte.
     fn record_at(&self, offset: usize) -> Option<(Parts, &'a [u8])> {
-        let rest = self.bytes.get(offset..).filter(|rest| rest.len() >= RECORD_OVERHEAD)?;
-        let length = usize::try_from(framed_length(rest)).ok()?;
-        let record = rest.get(..length).filter(|record| record.len() >= RECORD_OVERHEAD)?;
-        let main = i64::from_le_bytes(record[9..17].try_into().expect("eight bytes"));
+        let record = self.framed_at(offset)?;
+        let main = parts_of(record)?.revision.main;
         if main < self.last.main || main > self.newest {
             return None;
         }

@@ -6,8 +6,9 @@
 
 use super::condition::Condition;
 use super::contents::Contents;
-use super::record::{Location, Record, decode, u32_at};
+use super::record::{Location, Record, decode};
 use crate::disk::{Disk, DiskFile};
+use crate::encode::u32_at;
 use crate::error::DiskError;
 use bytes::Bytes;
 use parking_lot::Mutex;

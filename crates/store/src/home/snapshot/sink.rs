@@ -3,10 +3,11 @@
 use super::{
     DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES, KIND_CHECKPOINT, KIND_DATA, KIND_END,
     KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES,
-    STREAM, checksum_of, u32_at, u64_at,
+    STREAM, checksum_of,
 };
 use crate::checksum::joined;
 use crate::disk::{Disk, DiskFile};
+use crate::encode::{u32_at, u64_at};
 use crate::error::DiskError;
 use crate::home::generations::replace_checkpoint;
 use crate::home::holdings::{Destination, Holdings};
@@ -305,10 +306,7 @@ impl SnapshotSink {
     }
 
     fn take_data(&mut self, payload: &[u8]) -> Result<(), DiskError> {
-        let State::Segments { writing, .. } = &mut self.state else {
-            return self.corrupt("data outside of a segment");
-        };
-        let Some(current) = writing.as_mut() else {
+        let State::Segments { writing: Some(current), .. } = &mut self.state else {
             return self.corrupt("data outside of a segment");
         };
         let end = current.written + payload.len() as u64;
@@ -320,6 +318,7 @@ impl SnapshotSink {
         written.map_err(|error| DiskError::io(segment_path(&self.folder, current.reference.id), error))?;
         current.written = end;
         if end == length
+            && let State::Segments { writing, .. } = &mut self.state
             && let Some(whole) = writing.take()
         {
             self.keep_arrived(whole, true)?;
