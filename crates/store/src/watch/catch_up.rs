@@ -14,7 +14,7 @@ use super::interests::Address;
 use super::outbox::{End, Given};
 use super::range_tree::RangeTree;
 use super::recent::Recent;
-use super::registry::{BATCH, Registry, Stage};
+use super::registry::{BATCH, Registry, Stage, Watcher, for_each_revision};
 use super::{Wake, WatchHub};
 use crate::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
@@ -259,21 +259,12 @@ fn held_together(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<Even
     })
 }
 
-/// Calls `each` with every event, and the bytes of all events of its revision.
-fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, usize)) {
-    for revision in events.chunk_by(|left, right| left.main == right.main) {
-        let bytes = revision.iter().map(|event| event.bytes()).sum();
-        revision.iter().for_each(|event| each(event, bytes));
-    }
-}
-
 impl Registry {
     /// The next watchers in line that can be read together: of single keys, or of ranges, as the first.
     fn next_near(&self) -> Vec<Near> {
         let mut next: Vec<Near> = Vec::new();
         for &(turn, address) in self.lists.near.iter().take(BATCH) {
-            let stream = self.streams.get(&address.stream);
-            let Some(watcher) = stream.and_then(|stream| stream.watchers.get(&address.watch_id)) else { continue };
+            let Some(watcher) = self.watcher(address) else { continue };
             let range = &watcher.spec.range;
             let is_single = |range: &KeyRange| matches!(range.end, RangeEnd::Single);
             if next.first().is_none_or(|first| is_single(&first.range) == is_single(range)) {
@@ -285,9 +276,7 @@ impl Registry {
 
     /// Whether a watcher waits as it did when its history was about to be read.
     fn is_still(&self, near: &Near) -> bool {
-        let stream = self.streams.get(&near.address.stream);
-        let stage = stream.and_then(|stream| stream.stage_of(near.address.watch_id));
-        stage == Some(near.stage())
+        self.stage_of(near.address) == Some(near.stage())
     }
 
     /// Gives an event to a watcher that is at `stage`. Without room it goes where it waits for that.
@@ -333,10 +322,7 @@ impl Registry {
                     self.pass.fate = None;
                     break;
                 };
-                let stream = self.streams.get(&address.stream);
-                let first =
-                    stream.and_then(|stream| stream.watchers.get(&address.watch_id)).map(|watcher| watcher.first);
-                if let Some(first) = first {
+                if let Some(&Watcher { first, .. }) = self.watcher(address) {
                     self.meet(address, first.max(self.pass.at), fate, is_corrupt);
                 }
             }

@@ -280,8 +280,4 @@ impl Stream {
             self.behind += 1;
         }
     }
-
-    pub(super) fn stage_of(&self, watch_id: i64) -> Option<Stage> {
-        self.watchers.get(&watch_id).map(|watcher| watcher.stage)
-    }
 }

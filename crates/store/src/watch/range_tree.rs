@@ -44,11 +44,14 @@ struct Node {
     entry: Entry,
     reach: End,
     height: u8,
-    left: Link,
-    right: Link,
+    sides: [Link; 2],
 }
 
 type Link = Option<Box<Node>>;
+
+/// The places in [`Node::sides`].
+const LEFT: usize = 0;
+const RIGHT: usize = 1;
 
 /// Ranges and who watches them.
 #[derive(Default)]
@@ -98,62 +101,46 @@ fn height(link: &Link) -> u8 {
 impl Node {
     /// Restores what a node says about all below it.
     fn measure(&mut self) {
-        self.height = 1 + height(&self.left).max(height(&self.right));
-        let below = [&self.left, &self.right].into_iter().flatten().map(|node| &node.reach).max();
+        self.height = 1 + height(&self.sides[LEFT]).max(height(&self.sides[RIGHT]));
+        let below = self.sides.iter().flatten().map(|node| &node.reach).max();
         self.reach = below.map_or(&self.entry.end, |below| below.max(&self.entry.end)).clone();
     }
 }
 
-/// Has the right side's node take the place of its parent.
-fn rotate_left(node: &mut Box<Node>) {
-    let mut right = node.right.take().expect("only a higher side is rotated");
-    node.right = right.left.take();
+/// Has the node on one side take the place of its parent.
+fn lift(node: &mut Box<Node>, side: usize) {
+    let mut child = node.sides[side].take().expect("only a higher side is rotated");
+    node.sides[side] = child.sides[1 - side].take();
     node.measure();
-    mem::swap(node, &mut right);
-    node.left = Some(right);
-    node.measure();
-}
-
-/// Has the left side's node take the place of its parent.
-fn rotate_right(node: &mut Box<Node>) {
-    let mut left = node.left.take().expect("only a higher side is rotated");
-    node.left = left.right.take();
-    node.measure();
-    mem::swap(node, &mut left);
-    node.right = Some(left);
+    mem::swap(node, &mut child);
+    node.sides[1 - side] = Some(child);
     node.measure();
 }
 
 /// Restores the invariants of a node one of whose sides changed its height by one at the most.
 fn balance(node: &mut Box<Node>) {
-    let (left, right) = (height(&node.left), height(&node.right));
-    if left > right + 1 {
-        let side = node.left.as_mut().expect("the higher side");
-        if height(&side.right) > height(&side.left) {
-            rotate_left(side);
-        }
-        rotate_right(node);
-    } else if right > left + 1 {
-        let side = node.right.as_mut().expect("the higher side");
-        if height(&side.left) > height(&side.right) {
-            rotate_right(side);
-        }
-        rotate_left(node);
-    } else {
-        node.measure();
+    let [left, right] = node.sides.each_ref().map(height);
+    if left.abs_diff(right) <= 1 {
+        return node.measure();
     }
+    let (higher, lower) = if left > right { (LEFT, RIGHT) } else { (RIGHT, LEFT) };
+    let child = node.sides[higher].as_mut().expect("the higher side");
+    if height(&child.sides[lower]) > height(&child.sides[higher]) {
+        lift(child, lower);
+    }
+    lift(node, higher);
 }
 
 fn insert(link: &mut Link, entry: Entry) {
     let Some(node) = link else {
         let reach = entry.end.clone();
-        *link = Some(Box::new(Node { entry, reach, height: 1, left: None, right: None }));
+        *link = Some(Box::new(Node { entry, reach, height: 1, sides: [None, None] }));
         return;
     };
     step();
     match entry.cmp(&node.entry) {
-        Ordering::Less => insert(&mut node.left, entry),
-        Ordering::Greater => insert(&mut node.right, entry),
+        Ordering::Less => insert(&mut node.sides[LEFT], entry),
+        Ordering::Greater => insert(&mut node.sides[RIGHT], entry),
         Ordering::Equal => return,
     }
     balance(node);
@@ -163,13 +150,13 @@ fn remove(link: &mut Link, entry: &Entry) {
     let Some(node) = link else { return };
     step();
     match entry.cmp(&node.entry) {
-        Ordering::Less => remove(&mut node.left, entry),
-        Ordering::Greater => remove(&mut node.right, entry),
-        Ordering::Equal if node.right.is_none() => {
-            *link = node.left.take();
+        Ordering::Less => remove(&mut node.sides[LEFT], entry),
+        Ordering::Greater => remove(&mut node.sides[RIGHT], entry),
+        Ordering::Equal if node.sides[RIGHT].is_none() => {
+            *link = node.sides[LEFT].take();
             return;
         }
-        Ordering::Equal => node.entry = pop_first(&mut node.right),
+        Ordering::Equal => node.entry = pop_first(&mut node.sides[RIGHT]),
     }
     balance(node);
 }
@@ -178,12 +165,12 @@ fn remove(link: &mut Link, entry: &Entry) {
 fn pop_first(link: &mut Link) -> Entry {
     step();
     let node = link.as_mut().expect("the caller looked");
-    if node.left.is_some() {
-        let first = pop_first(&mut node.left);
+    if node.sides[LEFT].is_some() {
+        let first = pop_first(&mut node.sides[LEFT]);
         balance(node);
         return first;
     }
-    let right = node.right.take();
+    let right = node.sides[RIGHT].take();
     let first = mem::replace(link, right).expect("looked at above");
     first.entry
 }
@@ -191,20 +178,20 @@ fn pop_first(link: &mut Link) -> Entry {
 fn visit(link: &Link, key: &[u8], each: &mut dyn FnMut(Address)) {
     let Some(node) = link.as_ref().filter(|node| node.reach.is_above(key)) else { return };
     step();
-    visit(&node.left, key, each);
+    visit(&node.sides[LEFT], key, each);
     if node.entry.start <= key {
         if node.entry.end.is_above(key) {
             each(node.entry.address);
         }
-        visit(&node.right, key, each);
+        visit(&node.sides[RIGHT], key, each);
     }
 }
 
 fn visit_all(link: &Link, each: &mut dyn FnMut(Address)) {
     if let Some(node) = link {
-        visit_all(&node.left, each);
+        visit_all(&node.sides[LEFT], each);
         each(node.entry.address);
-        visit_all(&node.right, each);
+        visit_all(&node.sides[RIGHT], each);
     }
 }
 
@@ -212,11 +199,11 @@ fn visit_all(link: &Link, each: &mut dyn FnMut(Address)) {
 #[cfg(test)]
 fn check(link: &Link) -> (u8, Option<End>, usize) {
     let Some(node) = link else { return (0, None, 0) };
-    let (left, right) = (check(&node.left), check(&node.right));
+    let (left, right) = (check(&node.sides[LEFT]), check(&node.sides[RIGHT]));
     assert!(left.0.abs_diff(right.0) <= 1, "balance");
     assert_eq!(node.height, 1 + left.0.max(right.0), "height");
-    assert!(node.left.as_ref().is_none_or(|left| left.entry < node.entry), "order");
-    assert!(node.right.as_ref().is_none_or(|right| right.entry > node.entry), "order");
+    assert!(node.sides[LEFT].as_ref().is_none_or(|left| left.entry < node.entry), "order");
+    assert!(node.sides[RIGHT].as_ref().is_none_or(|right| right.entry > node.entry), "order");
     let reach = [left.1, right.1, Some(node.entry.end.clone())].into_iter().flatten().max();
     assert_eq!(Some(&node.reach), reach.as_ref(), "reach");
     (node.height, reach, left.2 + right.2 + 1)

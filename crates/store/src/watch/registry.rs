@@ -40,6 +40,7 @@ pub(super) struct Watcher {
 }
 
 /// All streams and watchers.
+#[derive(Default)]
 pub(super) struct Registry {
     /// Everything up to here was handed out.
     pub(super) published: i64,
@@ -62,23 +63,26 @@ pub(super) struct Registry {
     pub(super) woken: Vec<Wake>,
 }
 
+/// Calls `each` with every event, and the bytes of all events of its revision.
+pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, usize)) {
+    for revision in events.chunk_by(|left, right| left.main == right.main) {
+        let bytes = revision.iter().map(|event| event.bytes()).sum();
+        revision.iter().for_each(|event| each(event, bytes));
+    }
+}
+
 impl Registry {
     pub(super) fn new(revision: i64) -> Self {
-        Self {
-            published: revision,
-            streams: BTreeMap::new(),
-            lists: Lists::default(),
-            fallen: Vec::new(),
-            closed: Vec::new(),
-            watchers: 0,
-            next_stream: 1,
-            next_life: 1,
-            next_turn: 0,
-            pass: Pass::default(),
-            keeper: None,
-            is_keeper_called: false,
-            woken: Vec::new(),
-        }
+        Self { published: revision, next_stream: 1, next_life: 1, ..Self::default() }
+    }
+
+    /// The watcher at an address, unless it has ended or its stream is closed.
+    pub(super) fn watcher(&self, address: Address) -> Option<&Watcher> {
+        self.streams.get(&address.stream)?.watchers.get(&address.watch_id)
+    }
+
+    pub(super) fn stage_of(&self, address: Address) -> Option<Stage> {
+        self.watcher(address).map(|watcher| watcher.stage)
     }
 
     pub(super) fn watchers(&self) -> usize {
@@ -252,10 +256,7 @@ impl Registry {
         match events {
             Some(events) => {
                 let events: Vec<Arc<EventRecord>> = events.drain(..).map(Arc::new).collect();
-                for events in events.chunk_by(|left, right| left.main == right.main) {
-                    let bytes = events.iter().map(|event| event.bytes()).sum();
-                    events.iter().for_each(|event| self.publish_one(event, bytes));
-                }
+                for_each_revision(&events, |event, bytes| self.publish_one(event, bytes));
             }
             None if revision > self.published => self.leave_behind(revision),
             None => {}
@@ -291,8 +292,7 @@ impl Registry {
         let missed = self.published + 1;
         self.published = revision;
         for address in self.lists.in_step.all() {
-            let stream = self.streams.get(&address.stream);
-            let Some(watcher) = stream.and_then(|stream| stream.watchers.get(&address.watch_id)) else { continue };
+            let Some(watcher) = self.watcher(address) else { continue };
             if watcher.stage == Stage::InStep && watcher.first <= revision {
                 let from = missed.max(watcher.first);
                 self.line_up(address, from);
@@ -312,8 +312,7 @@ impl Registry {
     /// What was broken is whole: those that waited for it go on.
     pub(super) fn end_waits(&mut self) {
         for address in std::mem::take(&mut self.lists.stuck) {
-            let stage = self.streams.get(&address.stream).and_then(|stream| stream.stage_of(address.watch_id));
-            if let Some(Stage::Stuck(from)) = stage {
+            if let Some(Stage::Stuck(from)) = self.stage_of(address) {
                 self.line_up(address, from);
             }
         }
@@ -326,8 +325,7 @@ impl Registry {
             && let Some(address) = self.fallen.pop()
         {
             left -= 1;
-            let stage = self.streams.get(&address.stream).and_then(|stream| stream.stage_of(address.watch_id));
-            if let Some(Stage::Fallen(from)) = stage {
+            if let Some(Stage::Fallen(from)) = self.stage_of(address) {
                 self.line_up(address, from);
             }
         }
@@ -372,10 +370,10 @@ impl Registry {
     pub(super) fn unpark(&mut self, stream_id: u64) {
         let unparked = self.streams.get(&stream_id).map_or_else(Vec::new, |stream| stream.unparked(UNPARKED));
         for watch_id in unparked {
-            let stage = self.streams.get(&stream_id).and_then(|stream| stream.stage_of(watch_id));
-            if let Some(Stage::Parked(from, turn)) = stage {
+            let address = Address { stream: stream_id, watch_id };
+            if let Some(Stage::Parked(from, turn)) = self.stage_of(address) {
                 // Whoever gets much is not to wait for the pass each time.
-                self.set_stage(Address { stream: stream_id, watch_id }, Stage::Near(from, turn));
+                self.set_stage(address, Stage::Near(from, turn));
                 self.call_keeper(stream_id);
             }
         }
