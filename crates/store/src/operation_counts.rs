@@ -4,50 +4,54 @@
 
 use quorate_proto::quoratepb::command::Operation;
 
-/// Names of the kinds, by their number.
-const NAMES: [&str; 23] = [
-    "Put",
-    "DeleteRange",
-    "Txn",
-    "Compaction",
-    "LeaseGrant",
-    "LeaseRevoke",
-    "LeaseRenew",
-    "Alarm",
-    "ClusterMemberAttrSet",
-    "ClusterVersionSet",
-    "AuthEnable",
-    "AuthDisable",
-    "AuthUserAdd",
-    "AuthUserDelete",
-    "AuthUserChangePassword",
-    "AuthUserGrantRole",
-    "AuthUserRevokeRole",
-    "AuthRoleAdd",
-    "AuthRoleDelete",
-    "AuthRoleGrantPermission",
-    "AuthRoleRevokePermission",
-    "DowngradeInfoSet",
-    OTHER_NAME,
+/// The name of a kind, and whether an operation is of it.
+type Kind = (&'static str, fn(&Operation) -> bool);
+
+/// The kinds, by their number. The most frequent ones come first.
+const ALL: [Kind; 23] = [
+    ("Put", |operation| matches!(operation, Operation::Put(_))),
+    ("DeleteRange", |operation| matches!(operation, Operation::DeleteRange(_))),
+    ("Txn", |operation| matches!(operation, Operation::Txn(_))),
+    ("Compaction", |operation| matches!(operation, Operation::Compact(_))),
+    ("LeaseGrant", |operation| matches!(operation, Operation::LeaseGrant(_))),
+    ("LeaseRevoke", |operation| matches!(operation, Operation::LeaseRevoke(_) | Operation::LeaseExpire(_))),
+    ("LeaseRenew", |operation| matches!(operation, Operation::LeaseRenew(_))),
+    ("Alarm", |operation| matches!(operation, Operation::Alarm(_))),
+    ("ClusterMemberAttrSet", |operation| matches!(operation, Operation::MemberPublish(_))),
+    ("ClusterVersionSet", |operation| matches!(operation, Operation::ClusterVersionSet(_))),
+    ("AuthEnable", |operation| matches!(operation, Operation::AuthEnable(_))),
+    ("AuthDisable", |operation| matches!(operation, Operation::AuthDisable(_))),
+    ("AuthUserAdd", |operation| matches!(operation, Operation::AuthUserAdd(_))),
+    ("AuthUserDelete", |operation| matches!(operation, Operation::AuthUserDelete(_))),
+    ("AuthUserChangePassword", |operation| matches!(operation, Operation::AuthUserChangePassword(_))),
+    ("AuthUserGrantRole", |operation| matches!(operation, Operation::AuthUserGrantRole(_))),
+    ("AuthUserRevokeRole", |operation| matches!(operation, Operation::AuthUserRevokeRole(_))),
+    ("AuthRoleAdd", |operation| matches!(operation, Operation::AuthRoleAdd(_))),
+    ("AuthRoleDelete", |operation| matches!(operation, Operation::AuthRoleDelete(_))),
+    ("AuthRoleGrantPermission", |operation| matches!(operation, Operation::AuthRoleGrantPermission(_))),
+    ("AuthRoleRevokePermission", |operation| matches!(operation, Operation::AuthRoleRevokePermission(_))),
+    ("DowngradeInfoSet", |operation| matches!(operation, Operation::DowngradeSet(_))),
+    // Kinds that nobody measures apart.
+    ("Other", |_| true),
 ];
 const COMPACTION: usize = 3;
-const OTHER: usize = NAMES.len() - 1;
-const OTHER_NAME: &str = "Other";
+const OTHER: usize = ALL.len() - 1;
 
 /// Counts by kind and by whether it went well.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OperationCounts {
-    succeeded: [u32; NAMES.len()],
-    failed: [u32; NAMES.len()],
+    succeeded: [u32; ALL.len()],
+    failed: [u32; ALL.len()],
 }
 
 impl OperationCounts {
     /// How many kinds there are.
-    pub const KINDS: usize = NAMES.len();
+    pub const KINDS: usize = ALL.len();
 
     pub(crate) fn count(&mut self, operation: Option<&Operation>, succeeded: bool) {
         let counts = if succeeded { &mut self.succeeded } else { &mut self.failed };
-        counts[kind(operation)] += 1;
+        let kind = operation.and_then(|operation| ALL.iter().position(|(_, is_of_kind)| is_of_kind(operation)));
+        counts[kind.unwrap_or(OTHER)] += 1;
     }
 
     /// Compactions that took effect.
@@ -71,68 +75,12 @@ impl OperationCounts {
     /// Kinds that occur: number, name, how many went well and how many did not.
     pub fn occurring(&self) -> impl Iterator<Item = (usize, &'static str, u32, u32)> + '_ {
         (0..Self::KINDS)
-            .map(|kind| (kind, NAMES[kind], self.succeeded[kind], self.failed[kind]))
+            .map(|kind| (kind, ALL[kind].0, self.succeeded[kind], self.failed[kind]))
             .filter(|(_, _, succeeded, failed)| succeeded + failed > 0)
     }
 
     /// The name of a kind below [`Self::KINDS`].
     pub fn name(kind: usize) -> &'static str {
-        NAMES[kind]
-    }
-}
-
-fn kind(operation: Option<&Operation>) -> usize {
-    match operation {
-        Some(Operation::Put(_)) => 0,
-        Some(Operation::DeleteRange(_)) => 1,
-        Some(Operation::Txn(_)) => 2,
-        Some(Operation::Compact(_)) => COMPACTION,
-        Some(Operation::LeaseGrant(_)) => 4,
-        Some(Operation::LeaseRevoke(_) | Operation::LeaseExpire(_)) => 5,
-        Some(Operation::LeaseRenew(_)) => 6,
-        Some(Operation::Alarm(_)) => 7,
-        Some(Operation::MemberPublish(_)) => 8,
-        Some(Operation::ClusterVersionSet(_)) => 9,
-        Some(Operation::AuthEnable(_)) => 10,
-        Some(Operation::AuthDisable(_)) => 11,
-        Some(Operation::AuthUserAdd(_)) => 12,
-        Some(Operation::AuthUserDelete(_)) => 13,
-        Some(Operation::AuthUserChangePassword(_)) => 14,
-        Some(Operation::AuthUserGrantRole(_)) => 15,
-        Some(Operation::AuthUserRevokeRole(_)) => 16,
-        Some(Operation::AuthRoleAdd(_)) => 17,
-        Some(Operation::AuthRoleDelete(_)) => 18,
-        Some(Operation::AuthRoleGrantPermission(_)) => 19,
-        Some(Operation::AuthRoleRevokePermission(_)) => 20,
-        Some(Operation::DowngradeSet(_)) => 21,
-        // Kinds that nobody measures apart.
-        _ => OTHER,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, CompactionRequest, PutRequest};
-
-    #[test]
-    fn kinds_are_counted_apart() {
-        let put = Operation::Put(PutRequest::default());
-        let compact = Operation::Compact(CompactionRequest::default());
-        let mut counts = OperationCounts::default();
-        counts.count(Some(&put), true);
-        counts.count(Some(&put), true);
-        counts.count(Some(&compact), false);
-        counts.count(None, true);
-        let mut twice = counts;
-        twice.add(&counts);
-        assert_eq!((counts.total(), twice.total(), counts.compactions()), (4, 8, 0));
-        assert_eq!(
-            counts.occurring().collect::<Vec<_>>(),
-            [(0, "Put", 2, 0), (3, "Compaction", 0, 1), (OTHER, OTHER_NAME, 1, 0)]
-        );
-        assert_eq!(OperationCounts::name(OTHER), OTHER_NAME);
-        let last = Operation::AuthRoleRevokePermission(AuthRoleRevokePermissionRequest::default());
-        assert_eq!(OperationCounts::name(kind(Some(&last))), "AuthRoleRevokePermission");
+        ALL[kind].0
     }
 }

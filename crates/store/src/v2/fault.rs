@@ -4,42 +4,31 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     /// No node of that path.
-    KeyNotFound,
+    KeyNotFound = 100,
     /// A previous value or index is another.
-    TestFailed,
+    TestFailed = 101,
     /// A directory where a file is needed.
-    NotFile,
+    NotFile = 102,
     /// A file where a directory is needed.
-    NotDirectory,
+    NotDirectory = 104,
     /// Something of that path exists.
-    NodeExists,
+    NodeExists = 105,
     /// The root, or a first part of the tree, cannot be changed.
-    RootReadOnly,
+    RootReadOnly = 107,
     /// Only empty directories go without `recursive`.
-    DirectoryNotEmpty,
+    DirectoryNotEmpty = 108,
     /// The history no longer reaches back to the index.
-    EventIndexCleared,
+    EventIndexCleared = 401,
     /// A path with more names than [`super::DEPTH_MAX`].
-    TooDeep,
+    TooDeep = 209,
     /// More watchers than [`super::WATCHERS_MAX`].
-    TooManyWatchers,
+    TooManyWatchers = 300,
 }
 
 impl Code {
     /// The API's number.
     pub fn number(self) -> u16 {
-        match self {
-            Self::KeyNotFound => 100,
-            Self::TestFailed => 101,
-            Self::NotFile => 102,
-            Self::NotDirectory => 104,
-            Self::NodeExists => 105,
-            Self::RootReadOnly => 107,
-            Self::DirectoryNotEmpty => 108,
-            Self::TooDeep => 209,
-            Self::TooManyWatchers => 300,
-            Self::EventIndexCleared => 401,
-        }
+        self as u16
     }
 }
 
