@@ -9,14 +9,8 @@ use quorate_proto::quoratepb::TimeMark;
 const MARKS_MAX: usize = 20_000;
 
 /// The marks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Times(Vec<Mark>);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
-    revision: i64,
-    unix_s: i64,
-}
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Times(Vec<TimeMark>);
 
 impl Times {
     pub(crate) fn load(records: &[TimeMark]) -> Self {
@@ -26,7 +20,7 @@ impl Times {
     }
 
     pub(crate) fn record(&self) -> Vec<TimeMark> {
-        self.0.iter().map(|&Mark { revision, unix_s }| TimeMark { unix_s, revision }).collect()
+        self.0.clone()
     }
 
     /// The store is at this revision at this time. Says nothing new if nothing was changed, or if the clock was set back.
@@ -34,7 +28,7 @@ impl Times {
         if self.0.last().is_some_and(|last| revision <= last.revision || unix_s <= last.unix_s) {
             return;
         }
-        self.0.push(Mark { revision, unix_s });
+        self.0.push(TimeMark { revision, unix_s });
         if self.0.len() > MARKS_MAX {
             let (old, mut position) = (MARKS_MAX / 2, 0);
             self.0.retain(|_| {
