@@ -2,7 +2,7 @@
 //!
 //! Owns the ways of damage. Invariant: the same seed damages the same sample alike, anywhere.
 
-use quorate_store::memory_disk::SeededRandom;
+use quorate_testing::SeededRandom;
 
 /// Bytes that often stand at an edge.
 const EDGES: [u8; 8] = [0, 1, 0x0a, 0x12, 0x7f, 0x80, 0xfe, 0xff];

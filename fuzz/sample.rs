@@ -6,9 +6,9 @@ use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGr
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
 use quorate_store::error::DiskError;
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 /// Opens the store of a disk.

@@ -15,14 +15,17 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 19] = [
+const EDGES: [(&str, &[&str]); 21] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-text", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
     ("quorate-dns", &[]),
     ("quorate-profile", &[]),
     ("quorate-proto", &[]),
-    ("quorate-store", &["quorate-proto"]),
+    // The traits lie below the store, so that the store's own tests can use the disk of `testing`.
+    ("quorate-disk", &[]),
+    ("quorate-store", &["quorate-proto", "quorate-disk"]),
+    (TESTING, &["quorate-proto", "quorate-disk", "quorate-store"]),
     ("quorate-node", &["quorate-proto", "quorate-store"]),
     // etcd's backend file is made of the store, and read into one.
     ("quorate-backend", &["quorate-text", "quorate-proto", "quorate-store"]),
@@ -77,14 +80,17 @@ const EDGES: [(&str, &[&str]); 19] = [
             "quorate-dns",
         ],
     ),
-    ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup"]),
+    ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
     ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
-    ("quorate-fuzz", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node"]),
+    ("quorate-fuzz", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
     ("xtask", &[]),
 ];
+
+/// The crate for tests. Every crate may name it among its `dev-dependencies`.
+const TESTING: &str = "quorate-testing";
 
 /// The crates whose code is a function of its inputs: time, randomness, disks and sockets come in as arguments.
 const PURE: [&str; 3] = ["crates/store/src/", "crates/node/src/", "crates/backup/src/"];
@@ -152,25 +158,28 @@ fn edges(path: &str, manifest: &str) -> Vec<Problem> {
         if let Some(header) = line.strip_prefix('[') {
             section = header.trim_end_matches(']').trim_matches('[');
             if let Some((_, name)) = section.rsplit_once("dependencies.") {
-                named.push((number + 1, name));
+                named.push((number + 1, name, section));
             }
         } else if let Some((key, value)) = line.split_once('=') {
             let key = key.trim();
             if section == "package" && key == "name" {
                 package = value.trim().trim_matches('"');
             } else if section.ends_with("dependencies") && section != "workspace.dependencies" {
-                named.push((number + 1, key.split('.').next().unwrap_or(key)));
+                named.push((number + 1, key.split('.').next().unwrap_or(key), section));
             }
         }
     }
-    named.retain(|(_, name)| *name == "quorate" || name.starts_with("quorate-") || *name == "xtask");
+    named.retain(|(_, name, _)| *name == "quorate" || name.starts_with("quorate-") || *name == "xtask");
     // A crate's own tests may want a feature of it.
-    named.retain(|(_, name)| *name != package);
+    named.retain(|(_, name, _)| *name != package);
+    named.retain(|(_, name, section)| *name != TESTING || !section.contains("dev-dependencies"));
     let allowed = EDGES.iter().find(|(name, _)| *name == package).map(|(_, allowed)| *allowed);
     named
         .iter()
-        .filter(|(_, name)| !allowed.unwrap_or(&[]).contains(name))
-        .map(|(number, name)| format!("{path}:{number}: {package} may not depend on {name} (xtask/src/tidy.rs, EDGES)"))
+        .filter(|(_, name, _)| !allowed.unwrap_or(&[]).contains(name))
+        .map(|(number, name, _)| {
+            format!("{path}:{number}: {package} may not depend on {name} (xtask/src/tidy.rs, EDGES)")
+        })
         .collect()
 }
 

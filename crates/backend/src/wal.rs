@@ -338,7 +338,7 @@ mod tests {
     use crate::messages::RequestHeader;
     use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
     use quorate_store::disk::Disk;
-    use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
+    use quorate_testing::{MemoryDisk, SeededRandom};
 
     /// Writes a log as etcd does.
     #[derive(Default)]

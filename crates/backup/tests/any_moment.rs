@@ -20,9 +20,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, Command, CommandBatch, ConfState, LogEntry, TimeMark, V2Change};
 use quorate_store::disk::Disk;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;

@@ -13,7 +13,7 @@ use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Recovered, Wal, WalConfig};
 use quorate_proto::quoratepb::{ConfState, LogEntry};
 use quorate_store::error::DiskError;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 use std::path::PathBuf;
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@ use crate::random::Random;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest, request_op};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 
 /// How many values hold such pieces, thousandths.
 const HOSTILE_PERMILLE: u64 = 300;

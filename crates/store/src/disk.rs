@@ -1,54 +1,10 @@
-//! The disk as everything in `store` and `node` sees it: named files below one root folder.
-//!
-//! `server` implements it over the real file system, `sim` over a disk in memory that loses what was not synced, tears
-//! writes and fails on demand. Paths are relative, with `/`, for example `data/00000001/0000000000000001.seg`.
-//!
-//! What we assume of a disk, and what the simulator takes away where it is not promised:
-//! - bytes are durable once `sync` of their file returned, and a file's name once `sync_dir` of its folder returned;
-//! - before that, any subset of the sectors written since the last sync may be there after a crash;
-//! - `rename` replaces its target atomically;
-//! - a failed sync says nothing about what is on the disk: the caller must stop (it may not try again);
-//! - a file that is open can be removed and stays readable, but a trace of it may stay until it is closed. On NFS the client renames it
-//!   to `.nfs…` in its folder: until then neither that name nor the folder can be removed.
+//! The disk, as `quorate-disk` defines it, and what the outcome of a removal means to the store.
 
 use crate::error::DiskError;
 use std::io;
-use std::sync::Arc;
 
-/// A folder tree. Cheap to share; every method may be called from any thread.
-pub trait Disk: Send + Sync {
-    /// Creates a file, or empties the one that is there.
-    fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// Opens a file that exists, for reading and writing. `NotFound` otherwise.
-    fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// File names (not paths, not folders) in a folder, sorted. An absent folder is empty.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
-    /// Names of the folders in a folder, sorted. An absent folder is empty.
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>>;
-    /// Creates a folder and those above it; it may exist already. Durable when it returns.
-    fn create_folder(&self, folder: &str) -> io::Result<()>;
-    /// Renames a file, replacing `to`. Durable after `sync_dir` of the folder(s).
-    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Gives a file a second name, which must not exist. Durable after `sync_dir` of the new name's folder. Not every file system
-    /// can do it.
-    fn link(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes a file. Files that are open stay readable through their handle. `ResourceBusy`: it cannot be removed before it is closed.
-    fn remove(&self, path: &str) -> io::Result<()>;
-    /// Removes a folder with everything in it; an absent one is no error. Goes on behind what cannot be removed. `ResourceBusy`: all
-    /// that is left is files that are open, and the folder.
-    fn remove_folder(&self, folder: &str) -> io::Result<()>;
-    /// Makes creations, renames and removals in a folder durable.
-    fn sync_dir(&self, folder: &str) -> io::Result<()>;
-}
-
-/// What an NFS client puts before the name of a file that was removed while it was open.
-const LEFT_BEHIND_PREFIX: &str = ".nfs";
-
-/// Whether a name stands for a file that was removed while it was open. The client removes it when the file is closed; after a crash of
-/// the machine nobody does.
-pub(crate) fn is_left_behind(name: &str) -> bool {
-    name.starts_with(LEFT_BEHIND_PREFIX)
-}
+pub(crate) use quorate_disk::is_left_behind;
+pub use quorate_disk::{Disk, DiskFile, read_exact_at};
 
 /// Takes the outcome of a removal: `false` when something is in use, and is to be removed later. What is absent is gone.
 pub(crate) fn is_removed(path: &str, removed: io::Result<()>) -> Result<bool, DiskError> {
@@ -57,40 +13,4 @@ pub(crate) fn is_removed(path: &str, removed: io::Result<()>) -> Result<bool, Di
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(DiskError::io(path, error)),
         Ok(()) | Err(_) => Ok(true),
     }
-}
-
-/// An open file. Positional, so that readers never disturb a writer.
-pub trait DiskFile: Send + Sync {
-    /// Reads up to `buffer.len()` bytes at `offset`; fewer only at the end of the file.
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
-    /// Says that these bytes are read soon, so that nobody waits for them then. Does not wait itself, and promises nothing.
-    fn will_read(&self, _offset: u64, _length: u64) {}
-    /// Lets the next reads come from the disk itself, as far as the system can. After a write-back that failed, Linux goes on reading
-    /// from memory what the disk never got, and writes to the same place may get lost, too.
-    fn forget_cached(&self) {}
-    /// Writes all of `data` at `offset`, growing the file where needed.
-    fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
-    /// Makes everything written so far durable (data and length).
-    fn sync(&self) -> io::Result<()>;
-    /// Cuts or grows (with zeros) the file.
-    fn set_len(&self, length: u64) -> io::Result<()>;
-    /// The file's length, bytes.
-    fn len(&self) -> io::Result<u64>;
-    /// Whether the file is empty.
-    fn is_empty(&self) -> io::Result<bool> {
-        Ok(self.len()? == 0)
-    }
-}
-
-/// Reads exactly `length` bytes at `offset`; `UnexpectedEof` when the file ends before.
-pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-    let mut buffer = vec![0; length];
-    let mut done = 0;
-    while done < length {
-        match file.read_at(&mut buffer[done..], offset + done as u64)? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => done += count,
-        }
-    }
-    Ok(buffer)
 }

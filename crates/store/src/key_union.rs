@@ -110,7 +110,7 @@ impl KeyUnion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory_disk::SeededRandom;
+    use quorate_testing::SeededRandom;
 
     fn text(random: &mut SeededRandom) -> Bytes {
         (0..=random.below(2)).map(|_| b'a' + random.below(5) as u8).collect()

@@ -5,9 +5,9 @@
 //! list of keys decides.
 
 use crate::key_union::KeyUnion;
-use crate::memory_disk::SeededRandom;
 use crate::range::KeyRange;
 use bytes::Bytes;
+use quorate_testing::SeededRandom;
 use std::collections::BTreeSet;
 
 const LETTERS: [u8; 5] = [0, 1, b'a', b'b', 0xff];

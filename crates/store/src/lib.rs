@@ -20,8 +20,6 @@ pub mod error;
 pub mod export;
 mod hash;
 pub mod home;
-#[cfg(any(test, feature = "testing"))]
-pub mod hostile_contents;
 mod integrity;
 pub mod key_index;
 pub mod key_union;
@@ -30,8 +28,6 @@ mod key_union_tests;
 pub mod lease;
 mod loading;
 pub mod members;
-#[cfg(any(test, feature = "testing"))]
-pub mod memory_disk;
 pub mod operation_counts;
 pub mod outcome;
 pub mod queue;

@@ -106,13 +106,12 @@ impl Salvage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::hostile_contents::{HostileContents, forged_record, key_like_a_record};
-    use crate::memory_disk::{MemoryDisk, SeededRandom};
     use crate::revision::Revision;
     use crate::revlog::{RECORD_OVERHEAD, RevLogConfig, segment_path};
     use crate::seed::StoreSeed;
     use crate::store::{Bootstrap, Store, StoreConfig};
     use quorate_proto::etcdserverpb::RangeRequest;
+    use quorate_testing::{HostileContents, MemoryDisk, SeededRandom, forged_record, key_like_a_record};
     use std::collections::BTreeMap;
 
     const CONFIG: RevLogConfig = RevLogConfig { segment_bytes: 1_500, buffer_bytes: 100 };

@@ -101,8 +101,8 @@ pub fn amend(disk: Arc<dyn Disk>, root: &str, change: impl FnOnce(&mut Checkpoin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory_disk::MemoryDisk;
     use crate::store::{Bootstrap, Store, StoreConfig};
+    use quorate_testing::MemoryDisk;
 
     const CONFIG: RevLogConfig = RevLogConfig { segment_bytes: 900, buffer_bytes: 100 };
 

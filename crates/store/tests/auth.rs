@@ -18,10 +18,9 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
 use quorate_store::auth::{Act, AuthError};
 use quorate_store::error::Error;
-use quorate_store::hostile_contents::HostileContents;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

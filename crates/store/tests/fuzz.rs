@@ -23,10 +23,9 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, ConfState, LeaseExpire, LeaseRenew, MemberChange};
 use quorate_store::error::{DiskError, Error};
 use quorate_store::home::{Known, offer};
-use quorate_store::hostile_contents::HostileContents;
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Position, Store, StoreConfig};
+use quorate_testing::{HostileContents, MemoryDisk};
 use std::path::PathBuf;
 use std::sync::Arc;
 

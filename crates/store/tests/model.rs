@@ -15,8 +15,6 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, Command, CommandBatch};
 use quorate_store::error::Error;
-use quorate_store::hostile_contents::HostileContents;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::outcome::{Reply, ReplyBody};
 use quorate_store::range::KeyRange;
 use quorate_store::reader::Turn;
@@ -25,6 +23,7 @@ use quorate_store::revlog::RevLogConfig;
 use quorate_store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
+use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -12,14 +12,13 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, RecordsReply, RecordsRequest};
 use quorate_store::error::DiskError;
 use quorate_store::home::{Known, offer};
-use quorate_store::hostile_contents::HostileContents;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::range::{KeyRange, RangeEnd};
 use quorate_store::record_repair::{Examined, Repaired};
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::scrub::Scrubbed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
+use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::sync::Arc;
 
 const CHECKSUM_BYTES: usize = 4;

@@ -8,12 +8,12 @@ use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
 use quorate_store::disk::Disk;
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::range::KeyRange;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::shape::TXN_LEVELS_MAX;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
+use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 fn open(disk: &Arc<MemoryDisk>) -> Store {

@@ -7,11 +7,11 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequ
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, Command, CommandBatch};
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revision::Revision;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 const LEASE: i64 = 7;

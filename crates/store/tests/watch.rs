@@ -8,12 +8,11 @@ use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequ
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
-use quorate_store::hostile_contents::HostileContents;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
 use quorate_store::range::{KeyRange, RangeEnd};
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchRefused, WatchSpec, WatchStream};
+use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};

@@ -5,7 +5,7 @@
 mod sample;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 use std::sync::LazyLock;
 
 static SAMPLE: LazyLock<MemoryDisk> = LazyLock::new(sample::disk);

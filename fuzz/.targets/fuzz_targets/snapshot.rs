@@ -9,7 +9,7 @@ mod repair;
 mod sample;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 
 fuzz_target!(|input: &[u8]| {
     let mut stream = input.to_vec();

@@ -8,7 +8,7 @@ mod repair;
 mod sample;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 use std::sync::LazyLock;
 
 static SAMPLE: LazyLock<MemoryDisk> = LazyLock::new(sample::disk);

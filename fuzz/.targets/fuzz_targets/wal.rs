@@ -8,7 +8,7 @@ mod repair;
 
 use libfuzzer_sys::fuzz_target;
 use quorate_node::wal::{Identity, Wal, WalConfig};
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };

@@ -16,6 +16,15 @@ fn an_edge_that_is_not_listed_is_a_problem() {
 }
 
 #[test]
+fn the_crate_for_tests_is_no_part_of_the_product() {
+    let manifest =
+        |section: &str| format!("[package]\nname = \"quorate-node\"\n[{section}]\nquorate-testing = \"1\"\n");
+    assert!(edges("Cargo.toml", &manifest("dev-dependencies")).is_empty());
+    assert_eq!(edges("Cargo.toml", &manifest("dependencies")).len(), 1);
+    assert_eq!(edges("Cargo.toml", &manifest("build-dependencies")).len(), 1);
+}
+
+#[test]
 fn unfinished_work_is_a_problem() {
     assert!(unfinished("a.rs", "fn finished() {}\n").is_empty());
     for word in [concat!("to", "do!()"), concat!("// TO", "DO: more"), concat!("unimple", "mented!()")] {

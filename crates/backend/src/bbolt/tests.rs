@@ -4,7 +4,7 @@ use super::{BucketPairs, FileError, Layout, Measure, PAGE_BYTES, Reader, Writer}
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_store::disk::Disk;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::messages::{ConfChange, Entry, RaftSnapshot, SnapshotFile, SnapshotMetadata, V2Request};
 use prost::Message;
 use quorate_proto::quoratepb::V2Node;
-use quorate_store::memory_disk::SeededRandom;
+use quorate_testing::SeededRandom;
 
 /// A tree as etcd 3.4 writes it: one member, `/a/b` with a time to live, and a ring of four events that began anew.
 const TREE: &str = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"",

@@ -19,9 +19,9 @@ use quorate_proto::quoratepb::{
     Command, ConfState, Forward, ForwardRejected, PeerMessage, PeerProbe, RaftMessage, peer_message,
 };
 use quorate_store::error::Error;
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::MemoryDisk;
 use quorate_text::urls::parse as parse_url;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -6,9 +6,9 @@ use prost::Message;
 use quorate_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, ConfState};
-use quorate_store::memory_disk::MemoryDisk;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, StoreConfig};
+use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 /// The loop of member 1 of so many.

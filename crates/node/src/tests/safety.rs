@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, Letter, grant, put, renew};
 use crate::api::Input;
 use proptest::prelude::*;
-use quorate_store::memory_disk::SeededRandom;
+use quorate_testing::SeededRandom;
 use std::collections::BTreeSet;
 
 /// Steps of one run.

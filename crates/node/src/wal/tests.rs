@@ -7,7 +7,7 @@ use super::*;
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_proto::quoratepb::ConfState;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
+use quorate_testing::{MemoryDisk, SeededRandom};
 
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
 /// Room for a few frames.

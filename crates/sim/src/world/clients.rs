@@ -10,7 +10,7 @@ use crate::random::Random;
 use crate::workload;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 
 /// How often a client asks another member than before, thousandths.
 const ROAMING_PERMILLE: u64 = 200;

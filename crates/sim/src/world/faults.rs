@@ -5,7 +5,7 @@ use super::{Event, Pause, Phase, THREADS, World};
 use crate::net::NetFaults;
 use crate::scenario::{FAULTS, Fault};
 use quorate_node::api::Input;
-use quorate_store::memory_disk::Loss;
+use quorate_testing::Loss;
 
 impl World {
     /// Somebody is struck, and the next fault is planned.

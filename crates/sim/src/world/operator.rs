@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
-use quorate_store::memory_disk::MemoryDisk;
+use quorate_testing::MemoryDisk;
 
 /// The operator among the clients.
 pub(super) const OPERATOR: usize = usize::MAX;

@@ -2,7 +2,6 @@
 
 use super::{Act, AuthError, AuthView, ROOT, cluster_caller};
 use crate::lease::Leases;
-use crate::memory_disk::SeededRandom;
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
@@ -14,6 +13,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::Caller;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_testing::SeededRandom;
 
 fn change(view: &mut AuthView, operation: Operation) {
     view.change(&operation).unwrap();

@@ -4,9 +4,7 @@
 use super::{Home, Known, SnapshotSource, offer};
 use crate::disk::Disk;
 use crate::error::DiskError;
-use crate::hostile_contents::HostileContents;
 use crate::key_index::{KeyIndex, Spent, Version};
-use crate::memory_disk::{MemoryDisk, SeededRandom};
 use crate::range::KeyRange;
 use crate::revision::Revision;
 use crate::revlog::{Location, RevLog, RevLogConfig, Syncing};
@@ -14,6 +12,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::Checkpoint;
+use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -3,12 +3,12 @@
 use super::{Arrived, Home, Known, Received, SnapshotSource, offer};
 use crate::disk::Disk;
 use crate::error::DiskError;
-use crate::memory_disk::{MemoryDisk, SeededRandom};
 use crate::revision::Revision;
 use crate::revlog::{Record, RevLog, RevLogConfig, SegmentSet};
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use std::sync::Arc;
 
 const ROOT: &str = "data";

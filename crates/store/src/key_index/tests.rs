@@ -1,11 +1,10 @@
 //! The index against a plain ordered map, and the rules of compaction one by one.
 
 use super::{KeyIndex, Spent, Version};
-use crate::hostile_contents::HostileContents;
-use crate::memory_disk::SeededRandom;
 use crate::range::{KeyRange, RangeEnd};
 use crate::revlog::Location;
 use bytes::Bytes;
+use quorate_testing::{HostileContents, SeededRandom};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 

@@ -62,12 +62,12 @@ pub fn shown(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<AlarmMember> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::memory_disk::MemoryDisk;
     use crate::revlog::RevLogConfig;
     use crate::store::{Bootstrap, Store, StoreConfig};
     use prost::Message;
     use quorate_proto::quoratepb::command::Operation;
     use quorate_proto::quoratepb::{Command, CommandBatch};
+    use quorate_testing::MemoryDisk;
     use std::sync::Arc;
 
     fn put(key: &'static str, bytes: usize, lease: i64) -> PutRequest {

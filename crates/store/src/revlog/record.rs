@@ -46,7 +46,7 @@ pub struct Record {
 
 impl Record {
     /// The record as a segment holds it.
-    pub(crate) fn encode(&self) -> Bytes {
+    pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(RECORD_OVERHEAD + self.key_value.len());
         encode(&mut bytes, self.revision, self.deletion, &self.key_value);
         bytes.into()

@@ -3,7 +3,6 @@
 
 use super::tests::watching;
 use super::{Delivery, Keeper, StreamLimits, WatchHub, WatchSpec, WatchStream};
-use crate::memory_disk::{MemoryDisk, SeededRandom};
 use crate::range::{KeyRange, RangeEnd};
 use crate::revlog::RevLogConfig;
 use crate::store::{Bootstrap, Store, StoreConfig};
@@ -14,6 +13,7 @@ use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequ
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

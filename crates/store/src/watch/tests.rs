@@ -7,7 +7,6 @@ use super::range_tree::RangeTree;
 use super::registry::{BATCH, Registry};
 use super::steps::steps_of;
 use super::{StreamLimits, WatchSpec};
-use crate::memory_disk::{MemoryDisk, SeededRandom};
 use crate::range::{KeyRange, RangeEnd};
 use crate::revlog::RevLogConfig;
 use crate::store::{Bootstrap, Store, StoreConfig};
@@ -17,6 +16,7 @@ use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use std::sync::Arc;
 
 const ROOMY: StreamLimits = StreamLimits { queue_bytes_max: 1 << 30, watchers_max: 1 << 20 };

@@ -4,7 +4,7 @@ use super::{SEGMENT_BYTES, entries_of, entry, open, point};
 use crate::api::{HardState, Persist};
 use crate::wal::{LogReader, Wal};
 use quorate_proto::quoratepb::LogEntry;
-use quorate_store::memory_disk::{MemoryDisk, SeededRandom};
+use quorate_testing::{MemoryDisk, SeededRandom};
 use std::sync::Arc;
 
 const ALL: usize = 1 << 30;

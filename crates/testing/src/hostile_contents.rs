@@ -5,15 +5,15 @@
 //! the generator has random numbers of its own and changes nothing with every second seed, so that a seed that once found a bug
 //! still finds it.
 
-use crate::disk::Disk;
-use crate::memory_disk::{MemoryDisk, SeededRandom};
-use crate::revision::Revision;
-use crate::revlog::{Record, RevLogConfig, decode};
-use crate::seed::StoreSeed;
+use crate::{MemoryDisk, SeededRandom};
 use bytes::Bytes;
 use prost::Message;
+use quorate_disk::Disk;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::Checkpoint;
+use quorate_store::revision::Revision;
+use quorate_store::revlog::{Record, RevLogConfig};
+use quorate_store::seed::StoreSeed;
 use std::sync::{Arc, OnceLock};
 
 /// The longest piece, bytes.
@@ -172,7 +172,7 @@ fn marks(file: &[u8]) -> Vec<usize> {
         marks.push(place);
         let length = 8 + u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
         match file.get(place..place.saturating_add(length)) {
-            Some(record) if decode(record).is_ok() => place += length,
+            Some(record) if record[..4] == crc32c::crc32c(&record[4..]).to_le_bytes() => place += length,
             _ => break,
         }
     }

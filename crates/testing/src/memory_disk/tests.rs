@@ -1,7 +1,7 @@
 //! What the disk promises, and that it keeps no more than that.
 
 use super::{Loss, MemoryDisk, SECTOR_BYTES};
-use crate::disk::{Disk, DiskFile, read_exact_at};
+use quorate_disk::{Disk, DiskFile, read_exact_at};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
