@@ -295,26 +295,6 @@ impl Values {
     }
 }
 
-/// Takes apart what Go's `flag` package takes for a flag, with one dash or two: its name, and its value if that follows behind `=`.
-/// `None`: the word is no flag.
-///
-/// # Errors
-/// The text of Go's error.
-pub fn go_flag(word: &str) -> Result<Option<(&str, Option<&str>)>, String> {
-    let Some(body) = word.strip_prefix('-').filter(|body| !body.is_empty()) else { return Ok(None) };
-    let body = body.strip_prefix('-').unwrap_or(body);
-    if body.is_empty() || body.starts_with(['-', '=']) {
-        return Err(format!("bad flag syntax: {word}"));
-    }
-    Ok(Some(body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)))))
-}
-
-/// What Go's `flag` package makes of the reason why a value is none.
-pub fn go_fault(reason: &str) -> &'static str {
-    const OUT_OF_RANGE: &str = "value out of range";
-    if reason.ends_with(OUT_OF_RANGE) { OUT_OF_RANGE } else { "parse error" }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

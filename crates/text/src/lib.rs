@@ -7,6 +7,7 @@ mod alert;
 mod duration;
 pub mod flags;
 mod flags_help;
+pub mod go_flags;
 pub mod io_text;
 pub mod json;
 mod list;

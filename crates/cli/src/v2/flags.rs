@@ -2,8 +2,8 @@
 //!
 //! Not here: which flags there are (`tree`). The invariant: a word behind `--` is never a flag.
 
-use quorate_text::flags::{go_fault, go_flag};
-use quorate_text::{duration_text, parse_bool, parse_duration, parse_int, quote};
+use quorate_text::go_flags::{Reader, brief};
+use quorate_text::{duration_text, parse_bool, parse_duration, parse_int};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -124,14 +124,9 @@ pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Resul
         given.values.insert(flag.names[0], vec![flag.default.to_owned()]);
     }
     let mut said = BTreeSet::new();
-    let mut at = 0;
-    while let Some(word) = words.get(at) {
-        if word == "--" {
-            at += 1;
-            break;
-        }
-        let Some((name, value)) = go_flag(word)? else { break };
-        at += 1;
+    let mut reader = Reader::new(words);
+    while let Some(written) = reader.flag()? {
+        let name = written.name;
         said.insert(name);
         if HELP.contains(&name) {
             given.help = true;
@@ -141,16 +136,10 @@ pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Resul
             given.version = true;
             continue;
         }
-        let flag = find(flags, name).ok_or_else(|| format!("flag provided but not defined: -{name}"))?;
-        let value = match (flag.kind, value) {
-            (Kind::Bool, None) => "true".to_owned(),
-            (_, Some(value)) => value.to_owned(),
-            (_, None) => {
-                at += 1;
-                words.get(at - 1).cloned().ok_or_else(|| format!("flag needs an argument: -{name}"))?
-            }
-        };
-        let value = checked(flag.kind, name, &value)?;
+        let flag = find(flags, name).ok_or_else(|| written.unknown())?;
+        let is_bool = flag.kind == Kind::Bool;
+        let value = reader.value(written, is_bool)?;
+        let value = checked(flag.kind, value).map_err(|reason| written.refused(is_bool, value, &brief(reason)))?;
         let values = given.values.entry(flag.names[0]).or_default();
         if flag.kind != Kind::Texts {
             values.clear();
@@ -158,19 +147,17 @@ pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Resul
         values.push(value);
     }
     check_forms(flags, &said)?;
-    given.words = words[at.min(words.len())..].to_vec();
+    given.words = reader.rest().to_vec();
     Ok(given)
 }
 
-fn checked(kind: Kind, name: &str, value: &str) -> Result<String, String> {
-    let refused = |reason: &str| format!("invalid value {} for flag -{name}: {reason}", quote(value.as_bytes()));
+/// A value in the form in which it is kept.
+fn checked(kind: Kind, value: &str) -> Result<String, String> {
     match kind {
         Kind::Text | Kind::Texts => Ok(value.to_owned()),
-        Kind::Bool => parse_bool(value)
-            .map(|value| value.to_string())
-            .map_err(|_| format!("invalid boolean value {} for -{name}: parse error", quote(value.as_bytes()))),
-        Kind::Int => parse_int(value, 0).map(|value| value.to_string()).map_err(|reason| refused(go_fault(&reason))),
-        Kind::Duration => parse_duration(value).map(duration_text).map_err(|_| refused("parse error")),
+        Kind::Bool => parse_bool(value).map(|value| value.to_string()),
+        Kind::Int => parse_int(value, 0).map(|value| value.to_string()),
+        Kind::Duration => parse_duration(value).map(duration_text),
     }
 }
 

@@ -4,7 +4,7 @@ use super::checks::{self, Config, Note};
 use super::file;
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use quorate_member::features::Features;
-use quorate_text::flags::{go_fault, go_flag};
+use quorate_text::go_flags::{Reader, brief};
 use quorate_text::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
 use std::collections::BTreeMap;
 
@@ -112,54 +112,33 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
     let mut values = Values::new();
     let mut config_file = None;
     let mut version = false;
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        if argument == "--" {
-            if let Some(extra) = rest.next() {
-                return Err(ConfigError::Settings(format!("{extra:?} is not a valid flag")));
+    let mut reader = Reader::new(arguments);
+    while let Some(written) = reader.flag().map_err(usage)? {
+        match written.name {
+            "h" | "help" => return Ok(Arguments::Help),
+            "version" => {
+                let text = reader.value(written, true).map_err(usage)?;
+                version = parse_bool(text).map_err(|reason| usage(written.refused(true, text, &brief(reason))))?;
             }
-            break;
-        }
-        let Some((name, inline)) = go_flag(argument).map_err(usage)? else {
-            return Err(ConfigError::Settings(format!("{argument:?} is not a valid flag")));
-        };
-        if name == "h" || name == "help" {
-            return Ok(Arguments::Help);
-        }
-        if name == "version" {
-            let text = inline.unwrap_or("true");
-            version = parse_bool(text)
-                .map_err(|_| usage(format!("invalid boolean value {} for -version: parse error", quoted(text))))?;
-            continue;
-        }
-        if IGNORED.contains(&name) {
-            continue;
-        }
-        let flag = find(name);
-        if flag.is_none() && name != "config-file" {
-            return Err(usage(format!("flag provided but not defined: -{name}")));
-        }
-        let text = match (inline, flag.map(|flag| flag.kind)) {
-            (Some(text), _) => text.to_owned(),
-            (None, Some(Kind::Bool)) => "true".to_owned(),
-            (None, _) => match rest.next() {
-                Some(text) => text.clone(),
-                None => return Err(usage(format!("flag needs an argument: -{name}"))),
-            },
-        };
-        match flag {
-            None => config_file = Some(text).filter(|path| !path.is_empty()),
-            Some(flag) => {
-                check(flag, &text).map_err(|reason| {
-                    let message = match flag.kind {
-                        Kind::Bool => format!("invalid boolean value {} for -{name}: {reason}", quoted(&text)),
-                        _ => format!("invalid value {} for flag -{name}: {reason}", quoted(&text)),
-                    };
-                    ConfigError::Usage { message, flag: Some(flag) }
+            "config-file" => {
+                let path = reader.value(written, false).map_err(usage)?;
+                config_file = Some(path.to_owned()).filter(|path| !path.is_empty());
+            }
+            name if IGNORED.contains(&name) => {}
+            name => {
+                let flag = find(name).ok_or_else(|| usage(written.unknown()))?;
+                let is_bool = flag.kind == Kind::Bool;
+                let text = reader.value(written, is_bool).map_err(usage)?;
+                check(flag, text).map_err(|reason| ConfigError::Usage {
+                    message: written.refused(is_bool, text, &reason),
+                    flag: Some(flag),
                 })?;
-                values.insert(flag.name, settled(flag, text));
+                values.insert(flag.name, settled(flag, text.to_owned()));
             }
         }
+    }
+    if let Some(extra) = reader.rest().first() {
+        return Err(ConfigError::Settings(format!("{extra:?} is not a valid flag")));
     }
     Ok(if version { Arguments::Version } else { Arguments::Values { values, config_file } })
 }
@@ -273,7 +252,6 @@ fn quoted(text: &str) -> String {
 
 /// Whether a text is a value of the flag's kind; the reason in Go's words if not.
 pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
-    let brief = |reason: String| go_fault(&reason).to_owned();
     match flag.kind {
         Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
         Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
