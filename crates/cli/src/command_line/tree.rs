@@ -100,6 +100,12 @@ impl<Action> Command<Action> {
         self
     }
 
+    /// The same command, hidden where the tool is called by etcd's name.
+    pub(crate) const fn own(mut self) -> Self {
+        self.is_own = true;
+        self
+    }
+
     /// The word it is called by.
     pub(crate) fn name(&self) -> &'static str {
         self.usage.split(' ').next().unwrap_or_default()

@@ -93,19 +93,16 @@ static RECOVER_FLAGS: [Flag; 9] = [
 ];
 
 static SNAPSHOT: [Command<Action>; 2] = [
-    Command {
-        flags: &RESTORE_FLAGS,
-        ..Command::leaf(
-            "restore <filename> --data-dir {output dir} [options]",
-            "Restores an etcd member snapshot to an etcd directory",
-            run(snapshot::restore),
-        )
-    },
-    Command {
-        long: "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.\n\
-               The items in the lists are hash, revision, total keys, total size.\n",
-        ..Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status))
-    },
+    Command::leaf(
+        "restore <filename> --data-dir {output dir} [options]",
+        "Restores an etcd member snapshot to an etcd directory",
+        run(snapshot::restore),
+    )
+    .flags(&RESTORE_FLAGS),
+    Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status)).long(
+        "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.\n\
+         The items in the lists are hash, revision, total keys, total size.\n",
+    ),
 ];
 
 pub(super) static ROOT: Command<Action> = Command {
@@ -122,82 +119,64 @@ pub(super) static ROOT: Command<Action> = Command {
         "etcdutl",
         "",
         &[
-            Command {
-                is_own: true,
-                ..Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS)
-            },
-            Command {
-                is_own: true,
-                flags: &[
+            Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS).own(),
+            Command::leaf("check [data dir]", "Verifies every checksum of a stopped member's files", run(check::check))
+                .own()
+                .flags(&[
                     Flag::new("data-dir", Kind::Text, "Path to the data directory of a stopped member"),
                     Flag::new("wal-dir", Kind::Text, "The --wal-dir that the member is started with, if it is"),
-                ],
-                ..Command::leaf(
-                    "check [data dir]",
-                    "Verifies every checksum of a stopped member's files",
-                    run(check::check),
-                )
-            },
+                ]),
             completion(Action::Completion),
-            Command {
-                flags: &[Flag::new(
-                    "data-dir",
-                    Kind::Text,
-                    "Required. Defragments a data directory not in use by etcd.",
-                )],
-                ..Command::leaf(
-                    "defrag",
-                    "Defragments the storage of the etcd",
-                    Action::Run { required: &["data-dir"], words: None, run: etcd_only::defrag },
-                )
-            },
-            Command {
-                flags: &[Flag::new("rev", Kind::Int, "maximum revision to hash (default: latest revision)")],
-                ..Command::leaf(
-                    "hashkv <filename>",
-                    "Prints the KV history hash of a given file",
-                    Action::Run { required: &[], words: Some(1), run: hash::hash },
-                )
-            },
+            Command::leaf(
+                "defrag",
+                "Defragments the storage of the etcd",
+                Action::Run { required: &["data-dir"], words: None, run: etcd_only::defrag },
+            )
+            .flags(&[Flag::new(
+                "data-dir",
+                Kind::Text,
+                "Required. Defragments a data directory not in use by etcd.",
+            )]),
+            Command::leaf(
+                "hashkv <filename>",
+                "Prints the KV history hash of a given file",
+                Action::Run { required: &[], words: Some(1), run: hash::hash },
+            )
+            .flags(&[Flag::new("rev", Kind::Int, "maximum revision to hash (default: latest revision)")]),
             Command::leaf("help [command]", "Help about any command", Action::Help),
-            Command {
-                is_own: true,
-                flags: &IMPORT_FLAGS,
-                ..Command::leaf(
-                    "import <etcd data dir> --data-dir {output dir} [options]",
-                    "Makes a data directory of the one of a stopped etcd (3.4 to 3.8)",
-                    run(import::import),
-                )
-            },
-            Command {
-                flags: &[
-                    Flag::new("data-dir", Kind::Text, "Path to the etcd data dir"),
-                    Flag::new(
-                        "target-version",
-                        Kind::Text,
-                        "Target etcd version to migrate contents of data dir. Minimal value 3.5. Format \"X.Y\" for example 3.6.",
-                    ),
-                    Flag::new(
-                        "force",
-                        Kind::Bool,
-                        "Ignore migration failure and forcefully override storage version. Not recommended.",
-                    ),
-                ],
-                ..Command::leaf(
-                    "migrate",
-                    "Migrates schema of etcd data dir files to make them compatible with different etcd version",
-                    Action::Run { required: &["data-dir", "target-version"], words: None, run: etcd_only::migrate },
-                )
-            },
-            Command {
-                is_own: true,
-                flags: &RECOVER_FLAGS,
-                ..Command::leaf(
-                    "recover <surviving data dir> --data-dir {output dir} [options]",
-                    "Makes a new cluster of one member out of the directory of a member that survived",
-                    run(recover::recover),
-                )
-            },
+            Command::leaf(
+                "import <etcd data dir> --data-dir {output dir} [options]",
+                "Makes a data directory of the one of a stopped etcd (3.4 to 3.8)",
+                run(import::import),
+            )
+            .own()
+            .flags(&IMPORT_FLAGS),
+            Command::leaf(
+                "migrate",
+                "Migrates schema of etcd data dir files to make them compatible with different etcd version",
+                Action::Run { required: &["data-dir", "target-version"], words: None, run: etcd_only::migrate },
+            )
+            .flags(&[
+                Flag::new("data-dir", Kind::Text, "Path to the etcd data dir"),
+                Flag::new(
+                    "target-version",
+                    Kind::Text,
+                    "Target etcd version to migrate contents of data dir. Minimal value 3.5. \
+                     Format \"X.Y\" for example 3.6.",
+                ),
+                Flag::new(
+                    "force",
+                    Kind::Bool,
+                    "Ignore migration failure and forcefully override storage version. Not recommended.",
+                ),
+            ]),
+            Command::leaf(
+                "recover <surviving data dir> --data-dir {output dir} [options]",
+                "Makes a new cluster of one member out of the directory of a member that survived",
+                run(recover::recover),
+            )
+            .own()
+            .flags(&RECOVER_FLAGS),
             Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT),
             Command::leaf("version", "Prints the version of etcdutl", Action::Version),
         ],

@@ -43,50 +43,39 @@ pub(in crate::utl) static ROOT: Command<Action> = Command::parent(
     "",
     &[
         completion(Action::Completion),
-        Command {
-            flags: &[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES],
-            lesson: "PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\"",
-            ..Command::leaf(
-                "export <url> <filename>",
-                "Writes a moment as etcd's snapshot file, for etcdutl and `quorate utl`",
-                run(export),
-            )
-        },
+        Command::leaf(
+            "export <url> <filename>",
+            "Writes a moment as etcd's snapshot file, for etcdutl and `quorate utl`",
+            run(export),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
+        .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
-        Command {
-            lesson: "PROGRAM list s3://backups/prod",
-            ..Command::leaf("list <url>", "Lists what can be restored", run(list))
-        },
-        Command {
-            flags: &[
+        Command::leaf("list <url>", "Lists what can be restored", run(list)).lesson("PROGRAM list s3://backups/prod"),
+        Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
+            .flags(&[
                 Flag::new("keep", Kind::Duration, "How long every revision is kept").or("168h0m0s"),
                 Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept")
                     .or("720h0m0s"),
                 Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept").or("8760h0m0s"),
                 Flag::new("running", Kind::Text, "Beginning of the name of the order that members still carry out"),
                 Flag::new("dry-run", Kind::Bool, "Only say what would be removed"),
-            ],
-            long: "The members do this by themselves, as `quorate ctl backup start` told them.",
-            lesson: "PROGRAM prune /backup --keep=24h --dry-run",
-            ..Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
-        },
-        Command {
-            flags: &RESTORE_FLAGS,
-            lesson: "PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new",
-            ..Command::leaf(
-                "restore <url> --data-dir {output dir} [options]",
-                "Makes a member's data directory of any moment",
-                run(restore),
-            )
-        },
-        Command {
-            flags: &[TO, FROM_ORDER, KEY_FILE],
-            lesson: "PROGRAM verify s3://backups/prod",
-            ..Command::leaf(
-                "verify <url>",
-                "Restores into a temporary directory, and compares with what the members had",
-                run(verify),
-            )
-        },
+            ])
+            .long("The members do this by themselves, as `quorate ctl backup start` told them.")
+            .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
+        Command::leaf(
+            "restore <url> --data-dir {output dir} [options]",
+            "Makes a member's data directory of any moment",
+            run(restore),
+        )
+        .flags(&RESTORE_FLAGS)
+        .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
+        Command::leaf(
+            "verify <url>",
+            "Restores into a temporary directory, and compares with what the members had",
+            run(verify),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE])
+        .lesson("PROGRAM verify s3://backups/prod"),
     ],
 );
