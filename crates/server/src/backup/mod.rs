@@ -117,7 +117,7 @@ pub(crate) async fn run(mut parts: Parts, free_bytes: fn(&std::path::Path) -> u6
             held = wanted;
             let _ = parts.disk.send_at_once(DiskTask::Hold { from: wanted.0, bytes_max: wanted.1 });
         }
-        let leads = parts.backend.status().leader == parts.backend.identity().member_id;
+        let leads = parts.backend.is_leader();
         if leads && parts.backend.read_barrier().await.is_ok() && !follow_settings(&mut parts).await {
             continue;
         }
