@@ -49,9 +49,9 @@ pub fn write(
     };
     let encoded = Checkpoint { segments: Vec::new(), ..checkpoint.clone() }.encode_to_vec();
     encoded.chunks(PIECE_BYTES).try_for_each(|part| put(Kind::Checkpoint, part))?;
-    let mut records = moment.records()?;
     let mut list = Vec::new();
-    while let Some(record) = records.next().transpose()? {
+    for record in moment.records()? {
+        let record = record?;
         let Revision { main, sub } = record.revision;
         put_message(&mut list, &BackupRecord { main, sub, deletion: record.deletion, key_value: record.key_value });
         if list.len() >= PIECE_BYTES {

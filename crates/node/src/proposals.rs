@@ -186,7 +186,9 @@ impl Proposals {
         for written in &mut self.written {
             written.commands.retain(is_wanted);
         }
-        ids.iter().for_each(|id| drop(self.take_forwarded(*id)));
+        for id in ids {
+            self.take_forwarded(*id);
+        }
     }
 
     /// Whether nothing waits.
