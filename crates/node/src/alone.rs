@@ -4,7 +4,7 @@
 //! to be committed, for a quorum may have acknowledged it; and the changes stand in the log like any others, so that every
 //! later start finds the same members.
 
-use crate::api::{HardState, Persist, StorePoint};
+use crate::api::{HardState, Persist};
 use crate::consensus::{MembersStep, change_context, change_entry};
 use crate::wal::Recovered;
 use bytes::Bytes;
@@ -14,11 +14,12 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::{Command, LogEntry, MemberChange};
 use quorate_store::members::decode_change;
+use quorate_store::store::Position;
 use std::collections::BTreeSet;
 
 /// Makes the log end in changes that leave `id` as the only member; answers what is to be written before the node starts.
 /// `None`: it is alone already. An error says why it cannot be.
-pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &StorePoint) -> Result<Option<Persist>, String> {
+pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
     // But for its own end, which it would not survive.
@@ -110,12 +111,12 @@ mod tests {
         let hard_state = HardState { term: 2, vote: 0, commit: 3 };
         let start = SnapshotPoint::default();
         let mut recovered = Recovered { hard_state, entries: (1..=6).map(at).collect(), start, clean: false };
-        let store = StorePoint {
+        let store = Position {
             applied_index: 2,
             applied_term: 1,
             conf_state: ConfState { voters: MEMBERS.to_vec(), ..ConfState::default() },
-            leases: Vec::new(),
             members: Membership::new(MEMBERS.map(|id| Member { id, ..Member::default() })),
+            ..Position::default()
         };
         let persist = force_new_cluster(1, &mut recovered, &store)?.expect("it is not alone yet");
         assert_eq!(persist.hard_state, Some(recovered.hard_state));

@@ -78,22 +78,6 @@ impl From<SnapshotPoint> for SnapshotMeta {
     }
 }
 
-/// Where the store stands when a node starts.
-#[derive(Clone, Debug, Default)]
-pub struct StorePoint {
-    /// The last applied index; 0: a new store.
-    pub applied_index: u64,
-    /// That entry's term.
-    pub applied_term: u64,
-    /// Voters and learners at it. A cluster that bootstraps names its first voters at index 0; a member that joins names
-    /// none, and begins with a snapshot.
-    pub conf_state: ConfState,
-    /// The leases in it.
-    pub leases: Vec<LeaseRecord>,
-    /// The members at it.
-    pub members: Membership,
-}
-
 /// What happened outside.
 #[derive(Debug)]
 pub enum Input {

@@ -14,9 +14,7 @@ mod rounds;
 mod stall;
 mod writes;
 
-use crate::api::{
-    CommittedEntry, Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint, StorePoint,
-};
+use crate::api::{CommittedEntry, Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint};
 use crate::consensus::{Consensus, ConsensusStart, Joint, LogFault, MessageClass, classify};
 use crate::leases::LeaseClocks;
 use crate::proposals::{Proposals, expiry_reason};
@@ -27,6 +25,7 @@ use integrity::{Integrity, is_repair};
 use members::Changes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{LogDiffers, PeerMessage, RaftMessage};
+use quorate_store::store::Position;
 use record_repair::RecordRepair;
 use rounds::Leadership;
 use stall::Stall;
@@ -123,7 +122,7 @@ impl Node {
     /// # Panics
     ///
     /// When the log begins behind what the store has applied ([`Recovered::check`] tells): entries are missing for good.
-    pub fn new(config: NodeConfig, recovered: Recovered, store: StorePoint, now_ms: u64) -> Self {
+    pub fn new(config: NodeConfig, recovered: Recovered, store: Position, now_ms: u64) -> Self {
         let mut hard_state = recovered.hard_state;
         let (start, entries, replaced) = log_of_store(recovered, &store);
         if hard_state.term < store.applied_term {

@@ -20,7 +20,7 @@ use crate::http::watching;
 use crate::port::accept_clients;
 use crate::v2;
 use anyhow::Context;
-use data::{Data, ensure_can_begin, lock_folders, open_data, store_point, tell_defragmentation};
+use data::{Data, ensure_can_begin, lock_folders, open_data, tell_defragmentation};
 use quorate_backup::key::Key;
 use quorate_folder::layout::REVISION_SEGMENT_BYTES;
 use quorate_member::backend::{Backend, BackendParts, Identity, Limits, leaderless_ms};
@@ -316,7 +316,7 @@ fn start_threads(
     if config.integrity.initial_check {
         integrity::check_at_start(&reader);
     }
-    let point = store_point(&store);
+    let point = store.position();
     let node_config = NodeConfig {
         id: identity.member_id,
         election_ticks: usize::try_from(config.election_timeout_ms / config.heartbeat_interval_ms)

@@ -66,7 +66,8 @@ pub struct Position {
     pub applied_index: u64,
     /// That entry's term.
     pub applied_term: u64,
-    /// Voters and learners.
+    /// Voters and learners. A cluster that bootstraps names its first voters at index 0; a member that joins names none, and
+    /// begins with a snapshot.
     pub conf_state: ConfState,
     /// The leases.
     pub leases: Vec<LeaseRecord>,

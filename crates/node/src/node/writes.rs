@@ -5,11 +5,12 @@
 //! a change of members is applied only when it is durably known as committed.
 
 use super::Node;
-use crate::api::{CommittedEntry, Effect, Payload, Persist, StorePoint};
+use crate::api::{CommittedEntry, Effect, Payload, Persist};
 use crate::consensus::{ENTRY_OVERHEAD_BYTES, Round};
 use crate::proposals::BACKLOG_BYTES_MAX;
 use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
+use quorate_store::store::Position;
 
 /// While a follower catches up from a snapshot, the log in memory may grow to this multiple of its bound: else what is written
 /// meanwhile would be gone when it is done, and it would need another one, for ever.
@@ -220,7 +221,7 @@ impl Node {
 
 /// The log as the store allows it, and whether it is another one: a snapshot that was installed, but not noted in the log
 /// before a crash, replaces it.
-pub(super) fn log_of_store(log: Recovered, store: &StorePoint) -> ((u64, u64), Vec<LogEntry>, bool) {
+pub(super) fn log_of_store(log: Recovered, store: &Position) -> ((u64, u64), Vec<LogEntry>, bool) {
     assert!(
         log.start.index <= store.applied_index,
         "the log begins behind {}, the store has applied {} only: files are missing",

@@ -2,9 +2,7 @@
 //!
 //! The disk keeps what was persisted and forgets the rest at a crash; the store is a list of command ids and leases.
 
-use crate::api::{
-    CommittedEntry, Effect, HardState, Input, NodeConfig, Payload, Persist, Refusal, SnapshotPoint, StorePoint,
-};
+use crate::api::{CommittedEntry, Effect, HardState, Input, NodeConfig, Payload, Persist, Refusal, SnapshotPoint};
 use crate::node::Node;
 use crate::wal::Recovered;
 use prost::Message as _;
@@ -17,6 +15,7 @@ use quorate_proto::quoratepb::{
 };
 use quorate_store::members::{Membership, decode_change};
 use quorate_store::outcome::LeaseChange;
+use quorate_store::store::Position;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A put with this id; its value has `value_bytes`.
@@ -287,12 +286,13 @@ impl Cluster {
         let now_ms = self.now_ms;
         let member = self.member(id);
         let store = &member.checkpoint;
-        let point = StorePoint {
+        let point = Position {
             applied_index: store.index,
             applied_term: store.term,
             conf_state: store.conf_state.clone(),
             leases: store.lease_records(),
             members: store.members.clone(),
+            received_index: 0,
         };
         let recovered = Recovered {
             hard_state: member.log.hard_state,

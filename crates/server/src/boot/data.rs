@@ -12,7 +12,6 @@ use quorate_folder::member_ids::{cluster_id, member_id};
 use quorate_folder::reading_disk::ReadingDisk;
 use quorate_member::metrics::Metrics;
 use quorate_net::tls::TlsDialer;
-use quorate_node::api::StorePoint;
 use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::ConfState;
@@ -249,7 +248,7 @@ fn force_new_cluster(
     recovered: &mut wal::Recovered,
     identity: wal::Identity,
 ) -> anyhow::Result<()> {
-    let forced = quorate_node::force_new_cluster(identity.member_id, recovered, &store_point(store));
+    let forced = quorate_node::force_new_cluster(identity.member_id, recovered, &store.position());
     match forced.map_err(Error::msg)? {
         None => tracing::info!("--force-new-cluster: this member is alone already"),
         Some(persist) => {
@@ -263,16 +262,4 @@ fn force_new_cluster(
         }
     }
     Ok(())
-}
-
-/// Where the store stands, for the node.
-pub(super) fn store_point(store: &Store) -> StorePoint {
-    let position = store.position();
-    StorePoint {
-        applied_index: position.applied_index,
-        applied_term: position.applied_term,
-        conf_state: position.conf_state,
-        leases: position.leases,
-        members: position.members,
-    }
 }

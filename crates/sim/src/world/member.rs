@@ -14,7 +14,7 @@ use crate::plant::Plant;
 use quorate_backup::ship::Shipper;
 use quorate_node::Node;
 use quorate_node::addresses::Addresses;
-use quorate_node::api::{Input, NodeConfig, NodeStatus, Persist, StorePoint};
+use quorate_node::api::{Input, NodeConfig, NodeStatus, Persist};
 use quorate_node::apply::{Applier, Task};
 use quorate_node::wal::{Identity, LogReader, Wal, WalConfig};
 use quorate_proto::etcdserverpb::{Member, RangeRequest};
@@ -201,14 +201,7 @@ impl World {
             seed: scenario.seed ^ (id << 32) ^ machine.life ^ jitter,
             incarnation,
         };
-        let point = StorePoint {
-            applied_index: position.applied_index,
-            applied_term: position.applied_term,
-            conf_state: position.conf_state,
-            leases: position.leases,
-            members: position.members,
-        };
-        let node = Node::new(config, recovered, point, machine.clock_ms(self.now_us));
+        let node = Node::new(config, recovered, position, machine.clock_ms(self.now_us));
         let reader = store.reader();
         let accounts_at_start = (self.options.plant == Some(Plant::StaleAccess)).then(|| reader.auth());
         Ok(Process {
