@@ -84,3 +84,32 @@ impl OperationCounts {
         ALL[kind].0
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::etcdserverpb::{AuthRoleRevokePermissionRequest, CompactionRequest, PutRequest};
+
+    #[test]
+    fn kinds_are_counted_apart() {
+        let put = Operation::Put(PutRequest::default());
+        let compact = Operation::Compact(CompactionRequest::default());
+        let mut counts = OperationCounts::default();
+        counts.count(Some(&put), true);
+        counts.count(Some(&put), true);
+        counts.count(Some(&compact), false);
+        counts.count(None, true);
+        let mut twice = counts;
+        twice.add(&counts);
+        assert_eq!((counts.total(), twice.total(), counts.compactions()), (4, 8, 0));
+        assert_eq!(
+            counts.occurring().collect::<Vec<_>>(),
+            [(0, "Put", 2, 0), (3, "Compaction", 0, 1), (OTHER, "Other", 1, 0)]
+        );
+        assert_eq!(OperationCounts::name(OTHER), "Other");
+        let last = Operation::AuthRoleRevokePermission(AuthRoleRevokePermissionRequest::default());
+        let mut counts = OperationCounts::default();
+        counts.count(Some(&last), true);
+        assert_eq!(counts.occurring().collect::<Vec<_>>(), [(20, "AuthRoleRevokePermission", 1, 0)]);
+    }
+}

@@ -100,3 +100,17 @@ fn encode_segment(reference: &SegmentRef) -> Vec<u8> {
 fn framed_bytes(length: u64) -> u64 {
     length + length.div_ceil(PAYLOAD_BYTES_MAX as u64) * FRAME_HEAD_BYTES as u64
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frames_checksum_tells_that_of_its_bytes() {
+        for length in [0, 1, 1_000, PAYLOAD_BYTES_MAX] {
+            let payload: Vec<u8> = (0..length).map(|number| (number / 3) as u8).collect();
+            let frame = encode_frame(KIND_DATA, &payload);
+            assert_eq!(checksum_of(&frame), crc32c::crc32c(&frame), "{length} bytes");
+        }
+    }
+}
