@@ -12,6 +12,7 @@ mod head;
 mod http1;
 mod lasting;
 mod sent;
+mod stop;
 mod whole;
 
 use crate::grpc::body::ReplyBody;

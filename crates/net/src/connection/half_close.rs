@@ -4,11 +4,13 @@
 //! have said all it had to say. So the end of the stream is told a little late while a request is being answered, and not before
 //! the client took what there is to write: hyper gives up the rest of an answer when it hears of the end.
 
-use super::http1::Exchange;
+use crate::grpc::body::ReplyBody;
+use http::Response;
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -19,6 +21,17 @@ const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
 /// Pieces that are joined before they are sent, bytes.
 const JOINED_BYTES_MAX: usize = 2_048;
+
+/// What the service, the stream below hyper and the connection's task know of the request in hand.
+#[derive(Default)]
+pub(super) struct Exchange {
+    /// Whether an answer is awaited that has not begun, and may come to a client that sends nothing more.
+    pub(super) is_awaited: AtomicBool,
+    /// Whether the client took less than there was to write.
+    pub(super) is_write_blocked: AtomicBool,
+    /// An answer that is not hyper's to send, and whether the connection ends with it.
+    pub(super) lasting: Mutex<Option<(Response<ReplyBody>, bool)>>,
+}
 
 /// A stream whose end comes late while an answer is awaited.
 pub(super) struct HalfClose<S> {

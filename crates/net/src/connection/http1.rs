@@ -5,9 +5,10 @@
 //! when it is taken from it, and goes on with the next request where the answer ended. Where the answer says that another
 //! protocol follows, hyper is done.
 
-use super::half_close::HalfClose;
+use super::half_close::{Exchange, HalfClose};
 use super::head::begin_head;
 use super::lasting::{Ended, Lasting};
+use super::stop::Stop;
 use super::whole::{self, Answerer};
 use super::{HEAD_BYTES_MAX, Rewound, ServeError};
 use crate::grpc::body::ReplyBody;
@@ -22,28 +23,16 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1::{self, Builder};
 use hyper::service::{HttpService, service_fn};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::task::coop::{Unconstrained, unconstrained};
-
-/// What the service, the stream below hyper and the connection's task know of the request in hand.
-#[derive(Default)]
-pub(super) struct Exchange {
-    /// Whether an answer is awaited that has not begun, and may come to a client that sends nothing more.
-    pub(super) is_awaited: AtomicBool,
-    /// Whether the client took less than there was to write.
-    pub(super) is_write_blocked: AtomicBool,
-    /// An answer that is not hyper's to send, and whether the connection ends with it.
-    lasting: Mutex<Option<(Response<ReplyBody>, bool)>>,
-}
+use tokio::task::coop::unconstrained;
 
 /// Serves a connection until it ends, or until the request in hand is answered after `shutdown` turned true. Requests that
 /// came whole go to `answer_whole`, if there is one. What waits for the client is counted for `connection`.
@@ -110,31 +99,6 @@ where
             Ended::KeepsAlive(stream) => stream,
             Ended::Closed => return Ok(()),
         };
-    }
-}
-
-/// The server's stop, for a connection's task: who waits for it is looked at again only when something changed, since a request
-/// polls this several times.
-pub(super) struct Stop<'a, F> {
-    changes: &'a watch::Receiver<bool>,
-    /// Not bound by the task's budget: once that is used up, nothing would wake the task when the stop comes.
-    coming: Pin<&'a mut Unconstrained<F>>,
-    is_awaited: bool,
-}
-
-impl<'a, F: Future> Stop<'a, F> {
-    /// `coming` waits for what `changes` tells of.
-    pub(super) fn new(changes: &'a watch::Receiver<bool>, coming: Pin<&'a mut Unconstrained<F>>) -> Self {
-        Self { changes, coming, is_awaited: false }
-    }
-
-    /// Not to be asked again once it has come.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.is_awaited && !self.changes.has_changed().unwrap_or(true) {
-            return Poll::Pending;
-        }
-        self.is_awaited = true;
-        self.coming.as_mut().poll(cx).map(drop)
     }
 }
 

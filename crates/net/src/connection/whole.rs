@@ -5,7 +5,7 @@
 
 use super::Rewound;
 use super::head::{Clock, begin_head};
-use super::http1::Stop;
+use super::stop::Stop;
 use crate::grpc::body::{Answering, ReplyBody};
 use crate::load::Opened;
 use bytes::Bytes;
