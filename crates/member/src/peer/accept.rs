@@ -1,5 +1,6 @@
 //! The peer port: a little HTTP for tools, and connections that other members upgrade for frames.
 
+use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
 use super::frame::{FrameError, FrameReader};
 use super::link::{Incoming, Link};
 use super::questions::{Promotion, Questions};
@@ -11,9 +12,8 @@ use super::{
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
-use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, HeaderValue, IntoHeaderName, UPGRADE};
-use http::{Method, Request, Response, StatusCode};
-use http_body_util::Full;
+use http::header::{ALLOW, CONNECTION, UPGRADE};
+use http::{Method, Request, StatusCode};
 use hyper::body::Incoming as Body;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -22,7 +22,6 @@ use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
 use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
-use quorate_store::reader::StoreReader;
 use quorate_text::Moment;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -88,28 +87,6 @@ pub(super) enum Origin {
     Reverse { peer: u64 },
 }
 
-pub(super) type Answer = Response<Full<Bytes>>;
-
-pub(super) fn text(status: StatusCode, body: impl Into<Bytes>) -> Answer {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    response
-}
-
-pub(super) fn method_not_allowed() -> Answer {
-    text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
-}
-
-pub(super) fn json(body: String) -> Answer {
-    with_header(text(StatusCode::OK, body), CONTENT_TYPE, "application/json")
-}
-
-/// Sets a header. `value` is made here, of visible ASCII characters.
-pub(super) fn with_header(mut answer: Answer, name: impl IntoHeaderName, value: &str) -> Answer {
-    answer.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
-    answer
-}
-
 pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Origin) -> Answer {
     presented(answer_to(request, transport, origin), transport)
 }
@@ -145,30 +122,6 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> A
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }
-}
-
-/// `/members`, as etcd's peer port writes it.
-pub(super) fn members_json(reader: &StoreReader) -> String {
-    let members: Vec<String> = reader
-        .members()
-        .iter()
-        .map(|member| {
-            let list = |urls: &[String]| serde_json::Value::from(urls.to_vec()).to_string();
-            let mut fields =
-                vec![format!("\"id\":{}", member.id), format!("\"peerURLs\":{}", list(&member.peer_ur_ls))];
-            if member.is_learner {
-                fields.push("\"isLearner\":true".to_owned());
-            }
-            if !member.name.is_empty() {
-                fields.push(format!("\"name\":{}", serde_json::Value::from(member.name.as_str())));
-            }
-            if !member.client_ur_ls.is_empty() {
-                fields.push(format!("\"clientURLs\":{}", list(&member.client_ur_ls)));
-            }
-            format!("{{{}}}", fields.join(","))
-        })
-        .collect();
-    format!("[{}]\n", members.join(","))
 }
 
 #[derive(Clone, Copy)]
@@ -219,6 +172,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     let task = runtime.spawn(async move {
         let Ok(upgraded) = upgraded.await else { return };
         let Ok(parts) = upgraded.downcast::<TokioIo<Stream>>() else { return };
+        let Some(link) = transport_of_task.link(from) else { return };
         let stream = parts.io.into_inner();
         let frames = FrameReader::new(&parts.read_buf, transport_of_task.config().frame_bytes_max);
         match purpose {
@@ -227,14 +181,10 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
                     Origin::Peer { .. } => Incoming::Direct,
                     Origin::Reverse { .. } => Incoming::Reverse,
                 };
-                receive_messages(stream, frames, from, incoming, &transport_of_task).await;
+                receive_messages(stream, frames, &link, incoming, &transport_of_task).await;
             }
-            Purpose::Snapshot => snapshot::receive(stream, frames, from, compared, &transport_of_task).await,
-            Purpose::Reverse => {
-                if let Some(link) = transport_of_task.link(from) {
-                    link.offers().hold(stream, &parts.read_buf, || link.look()).await;
-                }
-            }
+            Purpose::Snapshot => snapshot::receive(stream, frames, &link, compared, transport_of_task.config()).await,
+            Purpose::Reverse => link.offers().hold(stream, &parts.read_buf, || link.look()).await,
         }
     });
     match purpose {
@@ -297,13 +247,13 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
 async fn receive_messages(
     mut stream: Stream,
     mut frames: FrameReader,
-    from: u64,
+    link: &Link,
     incoming: Incoming,
     transport: &Transport,
 ) {
-    let Some(link) = transport.link(from) else { return };
+    let from = link.peer();
     let number = link.incoming_opened(incoming);
-    match receive_until_end(&mut stream, &mut frames, from, transport, &link).await {
+    match receive_until_end(&mut stream, &mut frames, from, transport, link).await {
         Ok(()) | Err(FrameError::Io(_)) => {}
         Err(error) => {
             link.counters().received_failures.increment();

@@ -9,9 +9,9 @@
 use super::STREAM_PATH;
 use super::clock::{self, ClockWatch, Reading, Word};
 use super::dial::{DialError, Route, Upgraded, connect, dial, upgrade};
+use super::offers::{DIRECT_PATIENCE, Offers};
 use super::queue::{Queue, Queued, QueuedKind};
 use super::reminder::Reminder;
-use super::reverse::{DIRECT_PATIENCE, Offers};
 use super::writer::{Writer, write_joined};
 use crate::mailbox::Mailbox;
 use crate::membership::{DOUBLED, Removal};

@@ -3,13 +3,16 @@
 //! Messages may get lost (consensus repeats them), but never arrive changed, from a stranger, or from another cluster.
 
 mod accept;
+mod answers;
 mod clock;
+mod config;
 mod dial;
 mod fetch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
 mod link;
+mod offers;
 mod questions;
 mod queue;
 mod reminder;
@@ -22,10 +25,11 @@ mod writer;
 mod tests;
 
 pub use accept::serve;
+pub use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
 pub use fetch::{Fetched, ask, fetch};
 pub use questions::Promotion;
-pub use transport::{PeerConfig, Transport};
+pub use transport::Transport;
 
 /// What a connection for messages upgrades to.
 pub const PROTOCOL: &str = "quorate-peer/1";
@@ -58,3 +62,10 @@ pub const RUNS_DIGEST: &str = "blake3";
 pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 /// Header of answers: the release of Quorate that answers. Without it somebody else does.
 pub const VERSION_HEADER: &str = "x-quorate-version";
+
+impl Transport {
+    /// A transport that knows no peer yet.
+    pub fn new(config: PeerConfig) -> Self {
+        Self::with_offering(config, |transport, link| Box::pin(reverse::offer(transport, link)))
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! Quorate's members ask neither; tools may. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
-use super::accept::{Answer, json, members_json, method_not_allowed, text, with_header};
+use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
 use super::{ETCD_CLUSTER_HEADER, Transport};
 use futures::future::BoxFuture;
 use http::header::ALLOW;

@@ -8,76 +8,23 @@ use super::REVERSE_PATH;
 use super::accept::{self, Origin};
 use super::dial::{DialError, dial};
 use super::link::{Link, Ways};
+use super::offers::{DIRECT_PATIENCE, READY};
 use super::transport::Transport;
 use futures::FutureExt;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use quorate_net::tls::Stream;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::{Notify, oneshot};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// How long a member may take to connect before the other way is tried as well.
-pub(super) const DIRECT_PATIENCE: Duration = Duration::from_millis(500);
 /// Pause after an offer that failed; it doubles up to the other. Older releases take none.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How long a connection may stay after its first request, unless that upgraded it.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Says that whatever follows belongs to the member that takes the connection.
-const READY: u8 = 1;
-
-/// Where a peer's idle connection waits to be used.
-#[derive(Default)]
-pub(super) struct Offers {
-    /// Asks the holder of the newest connection for it.
-    request: Mutex<Option<oneshot::Sender<oneshot::Sender<Stream>>>>,
-    arrived: Notify,
-}
-
-impl Offers {
-    /// Keeps a connection until somebody takes it or the peer closes it.
-    pub(super) async fn hold(&self, mut stream: Stream, begun: &[u8], arrived: impl FnOnce()) {
-        let is_ready = match begun {
-            [] => matches!(stream.read_u8().await, Ok(READY)),
-            _ => begun == [READY],
-        };
-        if !is_ready {
-            return;
-        }
-        let (request, requested) = oneshot::channel();
-        *self.request.lock() = Some(request);
-        self.arrived.notify_one();
-        arrived();
-        tokio::select! {
-            // Whoever asked may have given up, and then the connection ends.
-            Ok(taker) = requested => drop(taker.send(stream)),
-            // Nothing is to be said before it is used.
-            _ = stream.read_u8() => {}
-        }
-    }
-
-    /// The peer's idle connection, as soon as there is one.
-    pub(super) async fn take(&self) -> Stream {
-        loop {
-            let request = self.request.lock().take();
-            let Some(request) = request else {
-                self.arrived.notified().await;
-                continue;
-            };
-            let (give, given) = oneshot::channel();
-            if request.send(give).is_ok()
-                && let Ok(stream) = given.await
-            {
-                return stream;
-            }
-        }
-    }
-}
 
 /// Opens connections for a peer that does not connect to this member by itself. Runs until it is aborted.
 pub(super) async fn offer(transport: Transport, link: Arc<Link>) {

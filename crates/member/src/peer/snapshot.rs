@@ -2,10 +2,10 @@
 //! byte when all of it is durable. When both sides know how, the sender first names its whole segments, the receiver tells what it
 //! has, in frames that an empty one ends, and the sender leaves that out.
 
+use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded};
 use super::frame::{FrameError, FrameReader, frame, frame_message, header};
 use super::link::Link;
-use super::transport::Transport;
 use super::{RUNS_DIGEST, RUNS_HEADER, SEGMENTS_HEADER, SNAPSHOT_PATH};
 use crate::metrics::Metrics;
 use crate::tasks::{ApplyTask, StoreWork};
@@ -186,18 +186,18 @@ fn next_piece(source: &mut SnapshotSource) -> Option<Result<(Bytes, u32), DiskEr
 pub(super) async fn receive(
     mut stream: Stream,
     frames: FrameReader,
-    from: u64,
+    link: &Link,
     compared: Compared,
-    transport: &Transport,
+    config: &PeerConfig,
 ) {
-    let Some(link) = transport.link(from) else { return };
+    let from = link.peer();
     tracing::info!("remote-snapshot-sender-id" = format!("{from:x}"), "receiving database snapshot");
     let transfer = link.counters().snapshots_received.begin();
-    match receive_whole(&mut stream, frames, from, compared, transport).await {
+    match receive_whole(&mut stream, frames, from, compared, config).await {
         Ok(message) => {
-            transport.config().metrics.counts.snapshot_saved_seconds.observe(transfer.succeeded().as_secs_f64());
+            config.metrics.counts.snapshot_saved_seconds.observe(transfer.succeeded().as_secs_f64());
             tracing::info!("remote-peer-id" = format!("{from:x}"), "received and saved database snapshot");
-            transport.config().mailbox.post(Input::SnapshotArrived { message });
+            config.mailbox.post(Input::SnapshotArrived { message });
             // The sender asks again if it does not hear this.
             if stream.write_u8(DELIVERED).await.is_ok() {
                 let _ = stream.flush().await;
@@ -216,9 +216,8 @@ async fn receive_whole(
     mut frames: FrameReader,
     from: u64,
     compared: Compared,
-    transport: &Transport,
+    config: &PeerConfig,
 ) -> Result<RaftMessage, SnapshotError> {
-    let config = transport.config();
     let ended = || SnapshotError::Protocol("the stream ended early");
     let first = timeout(PIECE_TIMEOUT, frames.next(stream)).await??.ok_or_else(ended)?;
     let message = wire::snapshot_message(first).map_err(FrameError::from)?;

@@ -1,18 +1,13 @@
 //! All peers together: who is a member, a link to each, and the way in for the node's messages.
 
+use super::config::PeerConfig;
 use super::dial::{OwnUrls, Route};
 use super::fetch::{Fetched, fetch_reversed};
 use super::link::Link;
 use super::reminder::Reminder;
-use super::{reverse, snapshot};
-use crate::mailbox::Mailbox;
-use crate::membership::Removal;
-use crate::metrics::Metrics;
-use crate::tasks::ApplyTask;
-use crate::tasks::queue::Sender;
-use crate::tasks::snapshots::SnapshotRoom;
+use super::snapshot;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_net::tls::TlsDialer;
 use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;
@@ -26,34 +21,8 @@ use quorate_text::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
-
-/// What the transport is made of.
-pub struct PeerConfig {
-    pub cluster_id: u64,
-    pub member_id: u64,
-    /// A number that no other process has.
-    pub process: u64,
-    /// Where the operator says that this member is reached; may be empty.
-    pub given_urls: Vec<String>,
-    /// Frames longer than this are refused, bytes.
-    pub frame_bytes_max: usize,
-    pub mailbox: Arc<Mailbox>,
-    /// What this member tells of the cluster.
-    pub reader: StoreReader,
-    pub apply: Sender<ApplyTask>,
-    pub snapshots: Arc<SnapshotRoom>,
-    pub metrics: Arc<Metrics>,
-    pub dialer: Arc<TlsDialer>,
-    /// Where connections between members are read and written: the node's own thread, so that a message wakes no other.
-    pub runtime: Handle,
-    /// Where snapshots are streamed, so that they keep the node from nothing.
-    pub bulk_runtime: Handle,
-    /// Where it is posted that others know this member as removed.
-    pub removal: Arc<Removal>,
-}
 
 /// Members that this one does not know yet, at the most.
 const REMOTES_MAX: usize = 16;
@@ -87,8 +56,12 @@ impl Drop for Task {
 /// How often it is told that a sender is refused, at the most.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Makes the task that opens connections for a peer that opens none. It serves the peer port on them, which uses the transport.
+type Offering = fn(Transport, Arc<Link>) -> BoxFuture<'static, ()>;
+
 struct Inner {
     config: PeerConfig,
+    offering: Offering,
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
     /// When it was last told that a sender of messages was refused.
@@ -113,11 +86,12 @@ pub struct Transport {
 }
 
 impl Transport {
-    pub fn new(config: PeerConfig) -> Self {
+    pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
         Self {
             inner: Arc::new(Inner {
                 config,
+                offering,
                 peers: Mutex::default(),
                 own_urls,
                 refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
@@ -176,7 +150,7 @@ impl Transport {
         let link = Arc::new(Link::new(id, addresses, config.mailbox.clone(), config.metrics.peer(id)));
         let running = link.clone().run(self.route(id), config.dialer.clone(), config.removal.clone());
         let _sending = Task(config.runtime.spawn(running).abort_handle());
-        let _offering = Task(config.runtime.spawn(reverse::offer(self.clone(), link.clone())).abort_handle());
+        let _offering = Task(config.runtime.spawn((self.inner.offering)(self.clone(), link.clone())).abort_handle());
         Peer { link, _sending, _offering, holding: None, receiving: None }
     }
 

@@ -2,11 +2,13 @@
 //!
 //! The invariant: one caller connects at a time, and those who waited for it share what came of it.
 
-use super::pool::{RequestBody, message_body};
 use crate::peer::{DialError, open_outside};
+use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::uri::{Authority, Scheme, Uri};
 use http::{Request, Version};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
@@ -14,6 +16,8 @@ use quorate_net::grpc::request::framed;
 use quorate_net::method::Method;
 use quorate_net::tls::TlsDialer;
 use quorate_text::urls::Address;
+use std::convert::Infallible;
+use std::error::Error;
 use std::time::{Duration, Instant};
 
 /// Bytes that a server may send on one stream ahead of being read.
@@ -26,6 +30,14 @@ const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 const RESET_STREAMS_MAX: usize = 4_096;
 /// How long a server that failed is asked last.
 const REST: Duration = Duration::from_secs(1);
+
+/// What a request carries.
+pub(super) type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
+
+/// The body of a call with one framed message.
+pub fn message_body(framed: Bytes) -> RequestBody {
+    Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
+}
 
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,14 +1,13 @@
 //! The endpoints of one cluster: which of them gets the next request, and who is asked instead when it is gone.
 
 use super::answer::{Answer, Messages};
-use super::endpoint::{Endpoint, RemoteSettings, Unreachable};
+use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::select_ok;
 use http::header::HeaderMap;
 use http_body::Frame;
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -16,19 +15,10 @@ use quorate_net::method::Method;
 use quorate_proto::Message;
 use quorate_text::urls::Address;
 use std::convert::Infallible;
-use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
-
-/// What a request carries.
-pub(super) type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
-
-/// The body of a call with one framed message.
-pub fn message_body(framed: Bytes) -> RequestBody {
-    Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
-}
 
 /// The body of a call that sends framed messages as they come.
 fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBody {

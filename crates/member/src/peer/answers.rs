@@ -1,0 +1,53 @@
+//! The plain HTTP answers of the peer port.
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderValue, IntoHeaderName};
+use http::{Response, StatusCode};
+use http_body_util::Full;
+use quorate_store::reader::StoreReader;
+
+pub(super) type Answer = Response<Full<Bytes>>;
+
+pub(super) fn text(status: StatusCode, body: impl Into<Bytes>) -> Answer {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    response
+}
+
+pub(super) fn method_not_allowed() -> Answer {
+    text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
+}
+
+pub(super) fn json(body: String) -> Answer {
+    with_header(text(StatusCode::OK, body), CONTENT_TYPE, "application/json")
+}
+
+/// Sets a header. `value` is made here, of visible ASCII characters.
+pub(super) fn with_header(mut answer: Answer, name: impl IntoHeaderName, value: &str) -> Answer {
+    answer.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
+    answer
+}
+
+/// `/members`, as etcd's peer port writes it.
+pub(super) fn members_json(reader: &StoreReader) -> String {
+    let members: Vec<String> = reader
+        .members()
+        .iter()
+        .map(|member| {
+            let list = |urls: &[String]| serde_json::Value::from(urls.to_vec()).to_string();
+            let mut fields =
+                vec![format!("\"id\":{}", member.id), format!("\"peerURLs\":{}", list(&member.peer_ur_ls))];
+            if member.is_learner {
+                fields.push("\"isLearner\":true".to_owned());
+            }
+            if !member.name.is_empty() {
+                fields.push(format!("\"name\":{}", serde_json::Value::from(member.name.as_str())));
+            }
+            if !member.client_ur_ls.is_empty() {
+                fields.push(format!("\"clientURLs\":{}", list(&member.client_ur_ls)));
+            }
+            format!("{{{}}}", fields.join(","))
+        })
+        .collect();
+    format!("[{}]\n", members.join(","))
+}

@@ -1,0 +1,44 @@
+//! What the connections between members need from the rest of a member.
+
+use crate::mailbox::Mailbox;
+use crate::membership::Removal;
+use crate::metrics::Metrics;
+use crate::tasks::ApplyTask;
+use crate::tasks::queue::Sender;
+use crate::tasks::snapshots::SnapshotRoom;
+use quorate_net::tls::TlsDialer;
+use quorate_store::reader::StoreReader;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// What the transport is made of.
+pub struct PeerConfig {
+    /// Members of other clusters are refused.
+    pub cluster_id: u64,
+    /// This member.
+    pub member_id: u64,
+    /// A number that no other process has.
+    pub process: u64,
+    /// Where the operator says that this member is reached; may be empty.
+    pub given_urls: Vec<String>,
+    /// Frames longer than this are refused, bytes.
+    pub frame_bytes_max: usize,
+    /// Where messages for the node are posted.
+    pub mailbox: Arc<Mailbox>,
+    /// What this member tells of the cluster.
+    pub reader: StoreReader,
+    /// The queue of the apply thread.
+    pub apply: Sender<ApplyTask>,
+    /// Snapshots that are sent or received.
+    pub snapshots: Arc<SnapshotRoom>,
+    /// Where traffic is counted.
+    pub metrics: Arc<Metrics>,
+    /// TLS for connections to peers.
+    pub dialer: Arc<TlsDialer>,
+    /// Where connections between members are read and written: the node's own thread, so that a message wakes no other.
+    pub runtime: Handle,
+    /// Where snapshots are streamed, so that they keep the node from nothing.
+    pub bulk_runtime: Handle,
+    /// Where it is posted that others know this member as removed.
+    pub removal: Arc<Removal>,
+}
