@@ -4,7 +4,7 @@
 //! the keys ([`super::jwt_key`]). Invariant: nothing of a token is believed before its signature is good under the one
 //! method that was configured.
 
-use crate::auth::jwt_key::JwtKey;
+use crate::auth::jwt_key::{IssueError, JwtKey};
 use crate::auth::moment::Moment;
 use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
@@ -23,20 +23,6 @@ pub(crate) struct JwtTokens {
     key: JwtKey,
     ttl: Duration,
     sessions: Mutex<Sessions>,
-}
-
-/// Why a token can't be issued, in etcd's words.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum IssueError {
-    /// This member has the public key only.
-    #[error("auth: token signing attempted with verify-only key")]
-    VerifyOnly,
-    /// No kind of token was chosen.
-    #[error("etcdserver: authentication failed, invalid user ID or password")]
-    NoTokens,
-    /// The library refused.
-    #[error("quorate: a token could not be signed")]
-    Failed,
 }
 
 impl JwtTokens {

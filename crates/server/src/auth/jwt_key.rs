@@ -4,7 +4,6 @@
 //! key stands for its public key as well; a public key, or a certificate that holds it, makes a member that only verifies.
 
 use crate::auth::ecdsa::{EcSigner, EcVerifier};
-use crate::auth::jwt::IssueError;
 use crate::auth::options::{Hash, JwtOptions, SignMethod};
 use anyhow::{Context, anyhow, bail, ensure};
 use ring::hmac;
@@ -14,6 +13,20 @@ use std::fmt;
 use std::path::Path;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
+
+/// Why a token can't be issued, in etcd's words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum IssueError {
+    /// This member has the public key only.
+    #[error("auth: token signing attempted with verify-only key")]
+    VerifyOnly,
+    /// No kind of token was chosen.
+    #[error("etcdserver: authentication failed, invalid user ID or password")]
+    NoTokens,
+    /// The library refused.
+    #[error("quorate: a token could not be signed")]
+    Failed,
+}
 
 /// A method with its key.
 pub(crate) struct JwtKey {

@@ -23,7 +23,7 @@ mod tokens;
 
 pub(crate) use credentials::Credentials;
 pub(crate) use identity::{Identity, Standing};
-pub(crate) use jwt::IssueError;
+pub(crate) use jwt_key::IssueError;
 pub(crate) use moment::Moment;
 pub(crate) use passwords::{PasswordError, Passwords};
 pub(crate) use sessions::Session;

@@ -1,7 +1,8 @@
 //! The kind of tokens that was chosen, and who a token stands for.
 
 use crate::auth::identity::{Identity, Standing};
-use crate::auth::jwt::{IssueError, JwtTokens};
+use crate::auth::jwt::JwtTokens;
+use crate::auth::jwt_key::IssueError;
 use crate::auth::jwt_key::JwtKey;
 use crate::auth::moment::Moment;
 use crate::auth::options::TokenOptions;

@@ -1,10 +1,28 @@
 //! How the first members find each other: the flags about discovery, and every rule between them.
 
-use super::checks::{Finding, Lookup};
+use super::given::Lookup;
 use quorate_net::tls::TlsSettings;
 use quorate_text::urls::{Address, parse_endpoint};
 use std::fmt;
 use std::time::Duration;
+
+/// How a member without data learns of the first members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// By `--initial-cluster`.
+    Listed,
+    /// `--discovery`: they tell each other at this URL of a v2 store.
+    Service(String),
+    /// `--discovery-token` and `--discovery-endpoints`: they tell each other in a v3 store.
+    Registry(Box<RegistrySettings>),
+    /// `--discovery-srv` and `--discovery-srv-name`.
+    Dns {
+        /// Whose records count.
+        domain: String,
+        /// What follows the service's usual name; empty: nothing.
+        service_name: String,
+    },
+}
 
 /// A store with the v3 API at which the first members meet.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! The configuration file: YAML or JSON with etcd's key names; durations are whole nanoseconds, empty values count as
 //! not given.
 
-use super::checks::Note;
+use super::given::Note;
 use super::table::{Flag, Kind, Section, find, find_setting};
 use serde::Deserialize;
 use serde_yaml_ng::{Deserializer, Mapping, Value};

@@ -2,7 +2,7 @@
 //!
 //! Owns the meeting of etcd's flags for comparing with our own. The invariant is [`super::Config`]'s.
 
-use super::checks::Lookup;
+use super::given::Lookup;
 use quorate_member::features::Features;
 use std::time::Duration;
 

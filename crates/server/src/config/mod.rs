@@ -6,6 +6,7 @@
 mod checks;
 mod discovery;
 mod file;
+mod given;
 mod help;
 mod integrity;
 mod operability;
@@ -18,9 +19,10 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
-pub use checks::{Config, Finding, InitialClusterState, Note};
+pub use checks::{Config, InitialClusterState};
 pub(crate) use checks::{member_text, parse_cluster};
-pub use discovery::{Password, RegistrySettings};
+pub use discovery::{Finding, Password, RegistrySettings};
+pub use given::Note;
 pub use help::{expectation_text, flags_text, usage_text};
 pub use integrity::IntegritySettings;
 pub use operability::{AutoCompaction, Operability};

@@ -2,7 +2,7 @@
 //!
 //! Owns the rules of these flags in etcd's words. The invariant is [`super::Config`]'s: what exists is consistent.
 
-use super::checks::{Lookup, Note};
+use super::given::{Lookup, Note};
 pub use quorate_member::compactor::AutoCompaction;
 use quorate_member::features::Features;
 use quorate_member::logging::LogRotation;

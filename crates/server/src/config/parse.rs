@@ -1,12 +1,12 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
-use super::checks::{self, Config, Note};
+use super::checks::{self, Config};
 use super::file;
+use super::given::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use quorate_member::features::Features;
 use quorate_text::go_flags::{Reader, brief};
 use quorate_text::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
-use std::collections::BTreeMap;
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -51,9 +51,6 @@ const IGNORED: [&str; 13] = [
     "v",
     "vv",
 ];
-
-/// Values given by flag name; the text is as on a command line.
-pub(crate) type Values = BTreeMap<&'static str, String>;
 
 /// Reads the arguments (without the program's name), then the environment or the configuration file.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Parsed, ConfigError> {

@@ -1,6 +1,6 @@
 //! The flags about TLS, and every rule between them.
 
-use super::checks::{Lookup, Note};
+use super::given::{Lookup, Note};
 use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
 use quorate_text::urls::Address;
 use std::path::Path;

@@ -1,7 +1,8 @@
 //! The settings as a user meets them: every form of a flag, every error, every source.
 
 use super::checks::resolve;
-use super::parse::{Parsed, Values, check};
+use super::given::Values;
+use super::parse::{Parsed, check};
 use super::{
     Config, ConfigError, FLAGS, Finding, InitialClusterState, Kind, Support, expectation_text, flags_text, parse,
 };

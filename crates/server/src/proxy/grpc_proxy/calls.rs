@@ -5,6 +5,7 @@
 
 use super::cache::Range;
 use super::namespace::Namespace;
+use super::upstream::{only_reads, placed, revision_of, send, whole};
 use super::{Proxy, leases, listing, watch};
 use crate::api::{Reply, Stopping};
 use bytes::Bytes;
@@ -12,14 +13,14 @@ use futures::stream;
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST, HeaderName};
 use hyper::body::Incoming;
-use quorate_member::remote::{Answer, Messages, Repeat, message_body};
+use quorate_member::remote::Messages;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::{MessageReader, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::method::{Kind, Method};
 use quorate_proto::Message;
-use quorate_proto::etcdserverpb::{CompactionResponse, DeleteRangeRequest, PutRequest, RangeRequest};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -59,14 +60,6 @@ pub(super) async fn answer(
     }
 }
 
-/// A request as the cluster gets it: with `--namespace`, in it.
-pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
-    match &proxy.settings.namespace {
-        Some(namespace) => namespace.request(method, message),
-        None => Ok(message),
-    }
-}
-
 /// The part of a request's head that says who calls.
 fn identity(headers: HeaderMap) -> HeaderMap {
     let named = |name: &str| Some((HeaderName::from_bytes(name.as_bytes()).ok()?, headers.get(name)?.clone()));
@@ -99,33 +92,6 @@ async fn unary(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message:
             answer
         }
     }
-}
-
-/// Whether asking twice changes nothing.
-fn only_reads(method: Method) -> bool {
-    use Method::*;
-    matches!(
-        method,
-        Range
-            | RangeStream
-            | LeaseTimeToLive
-            | LeaseLeases
-            | MemberList
-            | Status
-            | Hash
-            | HashKv
-            | Snapshot
-            | AuthStatus
-            | UserGet
-            | UserList
-            | RoleGet
-            | RoleList
-            | Leader
-            | Observe
-            | HealthCheck
-            | HealthList
-            | HealthWatch
-    )
 }
 
 /// The keys that a call may change, where that is easily seen.
@@ -170,30 +136,6 @@ async fn in_order(proxy: &Arc<Proxy>, metadata: HeaderMap, message: Bytes) -> Re
     }
     let text = "etcdclient: no cluster members have a revision higher than the previously received revision";
     Err(Status::new(Code::Unknown, text))
-}
-
-/// The revision in an answer's header, which all of them have at the same place.
-fn revision_of(answer: &Bytes) -> i64 {
-    let header = CompactionResponse::decode(answer.clone()).ok().and_then(|answer| answer.header);
-    header.map_or(0, |header| header.revision)
-}
-
-async fn send(proxy: &Proxy, method: Method, metadata: &HeaderMap, message: &Bytes) -> Result<Answer, Status> {
-    let message = framed_bytes(message);
-    let repeat = if only_reads(method) { Repeat::Harmless(message.clone()) } else { Repeat::Never };
-    proxy.remote.send(method, metadata, message_body(message), repeat).await
-}
-
-/// The whole answer to a unary call, as the client gets it.
-pub(super) async fn whole(proxy: &Proxy, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Bytes, Status> {
-    let answer = send(proxy, method, &metadata, &message).await?.only(proxy.settings.answer_bytes_max).await?;
-    if let Some(newest) = &proxy.newest_revision {
-        newest.fetch_max(revision_of(&answer), Relaxed);
-    }
-    match &proxy.settings.namespace {
-        Some(namespace) => namespace.answer(method, answer),
-        None => Ok(answer),
-    }
 }
 
 /// The answer, in pieces where nothing has to be looked at.

@@ -4,7 +4,7 @@
 //! that it renews. The invariant: a proxy that is gone is listed no longer than its lease lives.
 
 use super::Proxy;
-use super::calls::{placed, whole};
+use super::upstream::{placed, whole};
 use http::HeaderMap;
 use quorate_member::remote::{Repeat, message_body};
 use quorate_net::grpc::request::framed;

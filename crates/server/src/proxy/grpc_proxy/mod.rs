@@ -10,6 +10,7 @@ mod listing;
 mod namespace;
 mod pages;
 mod settings;
+mod upstream;
 mod watch;
 
 use crate::api::{response, unknown};
@@ -214,7 +215,9 @@ async fn answer(
 async fn recover_order(proxy: &Proxy) {
     tracing::info!("waiting for linearized read from cluster to recover ordering");
     let request = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
-    while let Err(status) = calls::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into()).await {
+    while let Err(status) =
+        upstream::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into()).await
+    {
         tracing::warn!(error = &*status.message, "ordering recovery failed, retrying in 1s");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

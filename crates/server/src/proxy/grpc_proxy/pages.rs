@@ -1,6 +1,6 @@
 //! What the proxy serves over plain HTTP: its health and the cluster's, its figures and a member's.
 
-use super::{Proxy, calls};
+use super::{Proxy, upstream};
 use crate::metrics_page::{figures, method_labels};
 use http::header::HeaderValue;
 use http::{HeaderMap, Response, StatusCode};
@@ -57,7 +57,7 @@ fn health(result: Result<(), String>, path: &str) -> Response<ReplyBody> {
 /// Whether the cluster answers a read that a majority stands for.
 async fn cluster_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), count_only: true, ..RangeRequest::default() };
-    let asking = calls::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
+    let asking = upstream::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
     match timeout(READ_PATIENCE, asking).await {
         Ok(Ok(_)) => Ok(()),
         // Who has users judges everybody who asks: it is alive.
