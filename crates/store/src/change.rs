@@ -1,7 +1,6 @@
 //! One revision in the making: every put and delete of a command lands here, in the log, the index, the leases, the
 //! digest and the events together.
 
-use crate::encode::put_key_value;
 use crate::error::DiskError;
 use crate::key_index::Version;
 use crate::range::KeyRange;
@@ -81,7 +80,7 @@ impl<'a> Change<'a> {
     fn record(&mut self, key: &Bytes, version: Version, value: &[u8]) -> Result<(), DiskError> {
         let (at, deletion) = (version.revision(), version.is_deletion());
         self.scratch.clear();
-        put_key_value(self.scratch, key, &version, value);
+        version.put_key_value(self.scratch, key, value);
         let location = self.log.append(at, deletion, self.scratch)?;
         self.state.index.append(key, Version { location, ..version });
         let view = self.log.view();

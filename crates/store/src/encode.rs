@@ -4,13 +4,12 @@
 //! bytes without decoding them, and HashKV gives etcd's number. Fields are written in the order of their numbers, and
 //! fields that are zero or empty are left out.
 
-use crate::key_index::Version;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
 pub(crate) use prost::encoding::encoded_len_varint as varint_length;
 
 /// Tag of `mvccpb.KeyValue.key`.
-const TAG_KEY: u8 = 0x0a;
+pub(crate) const TAG_KEY: u8 = 0x0a;
 /// Tag of `RangeResponse.kvs`.
 pub(crate) const TAG_RANGE_KVS: u8 = 0x12;
 
@@ -29,14 +28,16 @@ pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     (&bytes[offset..]).get_u64_le()
 }
 
-fn put_int(out: &mut impl BufMut, tag: u8, value: i64) {
+/// Appends a field that is a number, unless it is 0.
+pub(crate) fn put_int(out: &mut impl BufMut, tag: u8, value: i64) {
     if value != 0 {
         out.put_u8(tag);
         put_varint(out, value as u64);
     }
 }
 
-fn put_bytes(out: &mut impl BufMut, tag: u8, value: &[u8]) {
+/// Appends a field of bytes, unless it is empty.
+pub(crate) fn put_bytes(out: &mut impl BufMut, tag: u8, value: &[u8]) {
     if !value.is_empty() {
         out.put_u8(tag);
         put_varint(out, value.len() as u64);
@@ -44,19 +45,7 @@ fn put_bytes(out: &mut impl BufMut, tag: u8, value: &[u8]) {
     }
 }
 
-/// Appends the encoded `mvccpb.KeyValue` of a version. That of a deletion holds the key only.
-pub(crate) fn put_key_value(out: &mut impl BufMut, key: &[u8], version: &Version, value: &[u8]) {
-    put_bytes(out, TAG_KEY, key);
-    if !version.is_deletion() {
-        put_int(out, 0x10, version.create_revision);
-        put_int(out, 0x18, version.main);
-        put_int(out, 0x20, version.version);
-        put_bytes(out, 0x2a, value);
-        put_int(out, 0x30, version.lease);
-    }
-}
-
-/// The key of an encoded key-value as this module writes it; empty when there is none.
+/// The key of an encoded key-value as the store writes it; empty when there is none.
 pub(crate) fn key_of(key_value: &[u8]) -> &[u8] {
     let Some((&TAG_KEY, mut rest)) = key_value.split_first() else { return &[] };
     let length = prost::encoding::decode_varint(&mut rest).ok().and_then(|length| usize::try_from(length).ok());
@@ -88,6 +77,7 @@ pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::key_index::Version;
     use prost::Message;
     use quorate_proto::mvccpb::{Event, KeyValue};
 
@@ -95,7 +85,7 @@ mod tests {
         let [create_revision, mod_revision, version, lease] = numbers;
         let mut out = Vec::new();
         let fields = Version { main: mod_revision, create_revision, version, lease, ..Version::default() };
-        put_key_value(&mut out, key, &fields, value);
+        fields.put_key_value(&mut out, key, value);
         let decoded = KeyValue::decode(&out[..]).unwrap();
         let want = KeyValue {
             key: Bytes::copy_from_slice(key),

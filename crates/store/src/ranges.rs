@@ -4,7 +4,7 @@
 //! of its revision; should compaction overtake it, it begins again at the newest revision, or, when a revision was asked
 //! for by number, says that it is compacted.
 
-use crate::encode::{TAG_RANGE_KVS, put_key_value, put_varint, varint_length};
+use crate::encode::{TAG_RANGE_KVS, put_varint, varint_length};
 use crate::error::Error;
 use crate::key_index::Version;
 use crate::range::KeyRange;
@@ -356,7 +356,7 @@ fn limit_of(request: &RangeRequest) -> usize {
 /// A key-value as a keys-only answer shows it: from the index alone, so without value and without lease.
 fn keys_only(key: &[u8], version: &Version) -> Bytes {
     let mut out = Vec::with_capacity(key.len() + 24);
-    put_key_value(&mut out, key, &Version { lease: 0, ..*version }, &[]);
+    Version { lease: 0, ..*version }.put_key_value(&mut out, key, &[]);
     out.into()
 }
 

@@ -1,7 +1,9 @@
-//! One version of a key. Owns nothing but the numbers; a deletion is the version whose count is 0.
+//! One version of a key. Owns the numbers and their encoding; a deletion is the version whose count is 0.
 
+use crate::encode::{TAG_KEY, put_bytes, put_int};
 use crate::revision::Revision;
 use crate::revlog::{LoadedEntry, Location};
+use bytes::BufMut;
 
 /// One version of a key, as far as no disk is needed to know it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,5 +48,17 @@ impl Version {
     /// Whether this version says that the key is gone.
     pub fn is_deletion(&self) -> bool {
         self.version == 0
+    }
+
+    /// Appends its encoded `mvccpb.KeyValue`. That of a deletion holds the key only.
+    pub(crate) fn put_key_value(&self, out: &mut impl BufMut, key: &[u8], value: &[u8]) {
+        put_bytes(out, TAG_KEY, key);
+        if !self.is_deletion() {
+            put_int(out, 0x10, self.create_revision);
+            put_int(out, 0x18, self.main);
+            put_int(out, 0x20, self.version);
+            put_bytes(out, 0x2a, value);
+            put_int(out, 0x30, self.lease);
+        }
     }
 }
