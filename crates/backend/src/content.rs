@@ -144,7 +144,7 @@ fn complete(checkpoint: &mut Checkpoint) {
     if checkpoint.compact_revision == 0 {
         checkpoint.compact_revision = -1;
     }
-    // Begun anew, so that nothing stays of it that no tree could have.
+    // Rebuilding the tree drops everything that no valid tree could hold.
     let tree = checkpoint.v2.take().filter(|tree| *tree != V2Record::default());
     checkpoint.v2 = tree.map(|tree| Replay::begin(tree).record());
     // The leases as our store records them: each with a count of its own.

@@ -100,7 +100,7 @@ pub struct WalEntry {
 pub struct WalTail {
     /// In order, without gaps; the first one follows the data file's.
     pub entries: Vec<WalEntry>,
-    /// What lies behind the v2 snapshot and changes the v2 tree; `None`: a part is missing.
+    /// The changes of the v2 tree after the v2 snapshot; `None`: a part is missing.
     pub v2_steps: Option<Vec<Step>>,
     /// The highest index known to be committed.
     pub commit: u64,

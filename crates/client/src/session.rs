@@ -68,7 +68,7 @@ struct Inner {
     runtime: Handle,
 }
 
-/// What the session and its task both know: the lease, and until when it is certain.
+/// The state that a session shares with its task: the lease, and until when it is certain.
 struct Lease {
     id: i64,
     ttl: Duration,

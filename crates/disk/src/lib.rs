@@ -40,7 +40,7 @@ pub trait Disk: Send + Sync {
     fn sync_dir(&self, folder: &str) -> io::Result<()>;
 }
 
-/// What an NFS client puts before the name of a file that was removed while it was open.
+/// The prefix that an NFS client gives to the name of a file that was removed while it was open.
 const LEFT_BEHIND_PREFIX: &str = ".nfs";
 
 /// Whether a name stands for a file that was removed while it was open. The client removes it when the file is closed; after a crash of

@@ -1,4 +1,4 @@
-//! What the connections between members need from the rest of a member.
+//! The settings and shared parts that connections between members need.
 
 use crate::mailbox::Mailbox;
 use crate::membership::Removal;
@@ -11,7 +11,7 @@ use quorate_store::reader::StoreReader;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// What the transport is made of.
+/// The settings and parts of a transport.
 pub struct PeerConfig {
     /// Members of other clusters are refused.
     pub cluster_id: u64,
@@ -25,7 +25,7 @@ pub struct PeerConfig {
     pub frame_bytes_max: usize,
     /// Where messages for the node are posted.
     pub mailbox: Arc<Mailbox>,
-    /// What this member tells of the cluster.
+    /// The source of this member's answers about the cluster.
     pub reader: StoreReader,
     /// The queue of the apply thread.
     pub apply: Sender<ApplyTask>,

@@ -34,7 +34,7 @@ impl Offers {
         self.arrived.notify_one();
         arrived();
         tokio::select! {
-            // Whoever asked may have given up, and then the connection ends.
+            // If the taker has given up, the connection ends.
             Ok(taker) = requested => drop(taker.send(stream)),
             // Nothing is to be said before it is used.
             _ = stream.read_u8() => {}

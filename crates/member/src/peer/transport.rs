@@ -32,7 +32,7 @@ struct Peer {
     _sending: Task,
     /// What opens connections for a peer that opens none.
     _offering: Task,
-    /// What holds the newest idle connection that the peer opened for this member; an older one ends.
+    /// The task that holds the newest idle connection that the peer opened for this member; an older one ends.
     holding: Option<Task>,
     /// What reads the peer's connection to us; a newer connection replaces it.
     receiving: Option<Receiving>,

@@ -31,7 +31,7 @@ const RESET_STREAMS_MAX: usize = 4_096;
 /// How long a server that failed is asked last.
 const REST: Duration = Duration::from_secs(1);
 
-/// What a request carries.
+/// The body of a request.
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 /// The body of a call with one framed message.

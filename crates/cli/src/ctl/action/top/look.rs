@@ -72,7 +72,7 @@ impl Look {
         })
     }
 
-    /// What the members that answered say of themselves.
+    /// The status of each member that answered.
     fn statuses(&self) -> impl Iterator<Item = &pb::StatusResponse> {
         self.members.iter().filter_map(|look| look.status.as_ref().ok())
     }
