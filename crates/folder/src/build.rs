@@ -152,6 +152,11 @@ fn make<'a>(
         // The first leader says which version its cluster speaks.
         checkpoint.cluster_version = String::new();
         checkpoint.downgrade_target = String::new();
+        // It also raises the feature level, and starts the clock of the v2 tree at the time of day.
+        checkpoint.feature_level = 0;
+        if let Some(tree) = &mut checkpoint.v2 {
+            tree.time_ns = 0;
+        }
         // What was uploaded is another cluster's.
         checkpoint.backup = None;
         if let Some((index, term)) = plan.position {

@@ -3,7 +3,7 @@
 //! Knows nothing of gRPC or HTTP; the tables of waiting callers are `waiting`'s.
 
 use crate::board::{CallError, Clock, StatusBoard};
-use crate::cluster_clock::{self, ClusterClock};
+use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::spans::{self, FollowedCommand};
@@ -16,9 +16,12 @@ use quorate_net::client_threads::PerThread;
 use quorate_net::shares::{NO_CONNECTION, Need};
 use quorate_node::api::{Input, NodeStatus, Refusal};
 use quorate_proto::Message;
+use quorate_proto::etcdserverpb::AlarmRequest;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Caller, Command};
+use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
+use quorate_store::auth::cluster_caller;
 use quorate_store::export::Moment;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::outcome::Reply;
 use quorate_store::reader::StoreReader;
 use quorate_text::duration_text;
@@ -37,6 +40,12 @@ const LEADERLESS_MS_MIN: u64 = 5_000;
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Between two looks for late callers, ms, at the least.
 const EXPIRY_INTERVAL_MS: u64 = 100;
+
+/// Renewals in the background go to the node at this interval, or as soon as there are so many.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
+const RENEWAL_BATCH: usize = 64;
+/// A write that succeeded proves for so long that writes work.
+const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How soon, and how often at the least, a caller looks whether a compaction is done.
 const COMPACTED_LOOK_MIN: Duration = Duration::from_millis(1);
@@ -102,7 +111,8 @@ pub struct Backend {
 struct Inner {
     parts: BackendParts,
     gathered: PerThread<Gathered>,
-    cluster_clock: ClusterClock,
+    /// When the last probe of [`Backend::write_barrier`] succeeded. Held while one is under way.
+    write_probed: tokio::sync::Mutex<Option<Instant>>,
     call_ms: u64,
 }
 
@@ -111,6 +121,25 @@ struct Inner {
 struct Gathered {
     commands: Mutex<Vec<Command>>,
     wake: Notify,
+    /// The same for requests about leases.
+    leases: Mutex<LeaseBatch>,
+    wake_leases: Notify,
+}
+
+#[derive(Default)]
+struct LeaseBatch {
+    requests: Vec<LeaseRequest>,
+    /// It goes without waiting for more.
+    is_urgent: bool,
+}
+
+/// Whether a program waits for the reply to a request about a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// It probably does.
+    Awaited,
+    /// It renews in the background, long before the lease would end.
+    Background,
 }
 
 /// A command whose outcome is awaited. Dropped without one, it is given up: its caller is gone, or its time is over.
@@ -128,6 +157,7 @@ impl Drop for Awaited<'_> {
         if !self.is_answered {
             self.backend.waiting.forget_command(self.id);
             self.backend.mailbox.give_up(self.id);
+            self.backend.metrics.counts.proposals_failed.increment();
         }
     }
 }
@@ -143,6 +173,7 @@ pub struct BackendParts {
     pub waiting: Arc<Waiting>,
     pub status: StatusBoard,
     pub clock: Clock,
+    pub cluster_clock: Arc<ClusterClock>,
     pub election_timeout_ms: u64,
     pub metrics: Arc<Metrics>,
     /// How many threads call.
@@ -152,9 +183,8 @@ pub struct BackendParts {
 impl Backend {
     pub fn new(parts: BackendParts) -> Self {
         let gathered = PerThread::new(parts.client_threads);
-        let cluster_clock = ClusterClock::new(Instant::now(), cluster_clock::wall_ns());
         let call_ms = call_ms(parts.election_timeout_ms);
-        Self { inner: Arc::new(Inner { parts, gathered, cluster_clock, call_ms }) }
+        Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
     /// Runs for ever on each of the clients' threads: carries gathered commands to the node, once per round. The task becomes
@@ -167,6 +197,25 @@ impl Backend {
             gathered.wake.notified().await;
             std::mem::swap(&mut *gathered.commands.lock(), &mut commands);
             self.inner.parts.mailbox.propose(commands.drain(..));
+        }
+    }
+
+    /// The same for requests about leases. Each batch costs a round of messages between the members, so renewals for which no
+    /// program waits are collected for a moment after the batch before.
+    pub async fn run_lease_gathering(self) {
+        let gathered = self.inner.gathered.own();
+        let mut next_batch = tokio::time::Instant::now();
+        loop {
+            gathered.wake_leases.notified().await;
+            while !gathered.leases.lock().is_urgent && tokio::time::Instant::now() < next_batch {
+                let _ = tokio::time::timeout_at(next_batch, gathered.wake_leases.notified()).await;
+            }
+
+            let requests = std::mem::take(&mut *gathered.leases.lock()).requests;
+            if !requests.is_empty() {
+                self.inner.parts.mailbox.post(Input::AskLeases(requests));
+                next_batch = tokio::time::Instant::now() + RENEWAL_INTERVAL;
+            }
         }
     }
 
@@ -186,9 +235,14 @@ impl Backend {
         }
     }
 
-    /// The time of day that the members agree on.
+    /// The clocks that the members share.
     pub fn cluster_clock(&self) -> &ClusterClock {
-        &self.inner.cluster_clock
+        &self.inner.parts.cluster_clock
+    }
+
+    /// The clock of the node's inputs.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.inner.parts.clock.now_ms()
     }
 
     /// The store, for reading.
@@ -254,7 +308,8 @@ impl Backend {
                 }
                 Err(error) => Err(error.clone()),
             };
-            if matches!(outcome, Err(CallError::Refused(_) | CallError::TimedOut)) {
+            // A command without an answer is counted when it is given up.
+            if matches!(outcome, Err(CallError::Refused(_))) {
                 self.inner.parts.metrics.counts.proposals_failed.increment();
             }
             outcome
@@ -270,6 +325,11 @@ impl Backend {
         operation: Operation,
     ) -> Result<Awaited<'_>, CallError> {
         let parts = &self.inner.parts;
+        let needed = FeatureLevel::of(&operation);
+        if needed > parts.reader.feature_level() {
+            return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
+        }
+
         let need = need(&operation);
         let mut command = Command { id: 0, operation: Some(operation), caller };
         let (id, answer) = parts.waiting.enter_command(connection, need, command.encoded_len(), self.deadline_ms())?;
@@ -324,11 +384,41 @@ impl Backend {
         }
         Ok(answer)
     }
-    /// What remains of a lease, ms, as this member knows it; `None`: no such lease.
+    /// Returns when a write through this member has succeeded within the last second. Callers share one probe, which changes nothing.
+    pub async fn write_barrier(&self) -> Result<(), CallError> {
+        let probing = async {
+            let mut probed = self.inner.write_probed.lock().await;
+            if probed.is_none_or(|probed| probed.elapsed() >= WRITE_PROBE_INTERVAL) {
+                // It lists the alarms, as etcd's health checks do, and every release knows it.
+                self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await?;
+                *probed = Some(Instant::now());
+            }
+            Ok(())
+        };
+        tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
+    }
+    /// What remains of a lease, ms, as the leader knows it; `None`: no such lease.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
+        self.ask_lease(id, false, Urgency::Awaited).await
+    }
+    /// Renews a lease without the log, which needs [`FeatureLevel::V0_3`]. Returns its TTL, ms; `None`: no such lease.
+    pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
+        self.ask_lease(id, true, urgency).await
+    }
+    async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
         let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
-        self.inner.parts.mailbox.post(Input::AskLease { ticket, id });
-        answer.await.map_err(|_| CallError::TimedOut)
+        let gathered = self.inner.gathered.own();
+        let is_news = {
+            let mut batch = gathered.leases.lock();
+            batch.requests.push(LeaseRequest { ticket, id, renews });
+            let was_urgent = batch.is_urgent;
+            batch.is_urgent |= urgency == Urgency::Awaited || batch.requests.len() >= RENEWAL_BATCH;
+            batch.requests.len() == 1 || batch.is_urgent != was_urgent
+        };
+        if is_news {
+            gathered.wake_leases.notify_one();
+        }
+        answer.await.unwrap_or(Err(CallError::TimedOut))
     }
     /// The store as it is, to be read while it goes on.
     pub async fn moment(&self) -> Result<Moment, CallError> {

@@ -4,6 +4,7 @@ use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY
 use quorate_net::grpc::status::{Code, Status};
 use quorate_node::api::{NodeStatus, Refusal};
 use quorate_store::error::Error as StoreError;
+use quorate_store::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -22,6 +23,14 @@ pub enum CallError {
     /// No answer in time; the command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
+    /// Some member would not understand the command; nothing was done.
+    #[error("quorate: {}{obstacles}", needed.requirement())]
+    LevelTooLow {
+        /// The feature level that the command needs.
+        needed: FeatureLevel,
+        /// The members that keep the level low, each after a semicolon; may be empty.
+        obstacles: Box<str>,
+    },
 }
 
 impl From<CallError> for Status {
@@ -34,6 +43,7 @@ impl From<CallError> for Status {
             CallError::Refused(Refusal::Stopped) => STOPPED,
             CallError::Refused(Refusal::LearnerNotReady) => LEARNER_NOT_READY,
             CallError::Refused(Refusal::MemberNotFound) => StoreError::MemberNotFound.into(),
+            CallError::LevelTooLow { .. } => Self::new(Code::FailedPrecondition, error.to_string()),
             CallError::TimedOut => Self::new(Code::Unavailable, "etcdserver: request timed out"),
         }
     }

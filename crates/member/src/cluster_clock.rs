@@ -1,30 +1,54 @@
-//! The time of day that the members agree on: what ends v2 keys and tokens, whose deadlines members tell each other.
+//! The clocks that members share. Wall clocks may be set by hours at any moment, one member's or all, so each use has its own:
 //!
-//! Wall clocks may be set by hours at any moment, one member's or all. So this clock runs with the steady one, and follows what most
-//! members' wall clocks show, slowly: a time to live is never off by more than [`SLEW`]. Owns no clock: times are arguments.
+//! - The **time of day** is the median of the members' wall clocks. It labels things: time marks, backups, JSON Web Tokens.
+//! - The **steady clock** is never set. It is that of the oldest process, which each member passes on. It ages simple tokens.
+//! - The **v2 clock** comes from the log (`node/v2_clock.rs`). Here it only tells clients how much time a key has left.
+//!
+//! Owns no clock: times are arguments.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
-/// The part of the time that passes by which this clock may run faster or slower: a tenth.
-const SLEW: i64 = 10;
+/// A jump of the time of day by more than this is a step, ns.
+const STEP_NS_MIN: i64 = 60_000_000_000;
+/// A step forward may be a mistake for so long.
+const STEP_DOUBTED: Duration = Duration::from_secs(24 * 3_600);
 
 /// Shared by all that ask.
 #[derive(Debug)]
 pub struct ClusterClock(Mutex<State>);
 
+/// The steady clock at a moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SteadyReading {
+    /// The time of day at which it began, ns since 1970.
+    pub origin_ns: i64,
+    /// How long it has run since.
+    pub age: Duration,
+}
+
 #[derive(Debug)]
 struct State {
-    steady: Instant,
-    unix_ns: i64,
-    /// Whether another member's clock was ever compared. Before that the first comparison counts at once: this member may have
-    /// been started with a wrong clock.
-    has_compared: bool,
+    time_of_day: Reading,
+    stepped_forward: Option<Instant>,
+    steady: (Instant, SteadyReading),
+    v2: Option<Reading>,
+}
+
+/// What a clock showed at a moment, ns since 1970.
+#[derive(Clone, Copy, Debug)]
+struct Reading(Instant, i64);
+
+impl Reading {
+    fn at(self, now: Instant) -> i64 {
+        self.1.saturating_add(nanoseconds(now.saturating_duration_since(self.0)))
+    }
 }
 
 impl State {
-    fn at(&self, now: Instant) -> i64 {
-        self.unix_ns.saturating_add(nanoseconds(now.saturating_duration_since(self.steady)))
+    fn steady_at(&self, now: Instant) -> SteadyReading {
+        let (since, reading) = self.steady;
+        SteadyReading { age: reading.age.saturating_add(now.saturating_duration_since(since)), ..reading }
     }
 }
 
@@ -37,32 +61,75 @@ pub fn wall_ns() -> i64 {
     quorate_text::since_1970_ns(SystemTime::now())
 }
 
+impl Default for ClusterClock {
+    fn default() -> Self {
+        Self::new(Instant::now(), wall_ns())
+    }
+}
+
 impl ClusterClock {
     /// Begins with what the wall clock shows.
     pub fn new(now: Instant, wall_ns: i64) -> Self {
-        Self(Mutex::new(State { steady: now, unix_ns: wall_ns, has_compared: false }))
+        let steady = (now, SteadyReading { origin_ns: wall_ns, age: Duration::ZERO });
+        Self(Mutex::new(State { time_of_day: Reading(now, wall_ns), stepped_forward: None, steady, v2: None }))
     }
 
-    /// The time now, ns since 1970.
+    /// The time of day, ns since 1970.
     pub fn now_ns(&self, now: Instant) -> i64 {
-        self.0.lock().at(now)
+        self.0.lock().time_of_day.at(now)
     }
 
-    /// Takes a look at what the wall clocks show: this member's, and those of the members that it is connected to.
+    /// Takes the median of the wall clocks: this member's, and those of the members that it is connected to.
     pub fn follow(&self, now: Instant, wall_ns: i64, others_ns: Vec<i64>) {
-        let mut state = self.0.lock();
-        let present = state.at(now);
-        let is_first = !others_ns.is_empty() && !std::mem::replace(&mut state.has_compared, true);
         let mut clocks = others_ns;
         clocks.push(wall_ns);
         clocks.sort_unstable();
-        // Of two in the middle, that which is nearer: one of two members must not lead the other astray.
-        let middle = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
-        let [low, high] = middle.map(|clock| clock.saturating_sub(present));
-        let difference = if low.unsigned_abs() <= high.unsigned_abs() { low } else { high };
-        let passed = nanoseconds(now.saturating_duration_since(state.steady));
-        let step = if is_first { difference } else { difference.clamp(-passed / SLEW, passed / SLEW) };
-        (state.steady, state.unix_ns) = (now, present.saturating_add(step));
+
+        // Of two in the middle, the nearer one: one of two members must not lead the other astray.
+        let mut state = self.0.lock();
+        let present = state.time_of_day.at(now);
+        let [low, high] = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
+        let median = if low.abs_diff(present) <= high.abs_diff(present) { low } else { high };
+
+        state.time_of_day = Reading(now, median);
+        if median.saturating_sub(present) > STEP_NS_MIN {
+            state.stepped_forward = Some(now);
+        }
+    }
+
+    /// Whether the time of day has lately jumped forward. Nothing should be deleted for its age then.
+    pub fn is_in_doubt(&self, now: Instant) -> bool {
+        self.0.lock().stepped_forward.is_some_and(|stepped| now.saturating_duration_since(stepped) < STEP_DOUBTED)
+    }
+
+    /// The steady clock, ns since 1970.
+    pub fn steady_ns(&self, now: Instant) -> i64 {
+        let SteadyReading { origin_ns, age } = self.steady_reading(now);
+        origin_ns.saturating_add(nanoseconds(age))
+    }
+
+    /// The steady clock, for a peer.
+    pub fn steady_reading(&self, now: Instant) -> SteadyReading {
+        self.0.lock().steady_at(now)
+    }
+
+    /// Takes a peer's steady clock if that is the older one.
+    pub fn follow_steady(&self, now: Instant, reading: SteadyReading) {
+        let mut state = self.0.lock();
+        if reading.age > state.steady_at(now).age {
+            state.steady = (now, reading);
+        }
+    }
+
+    /// The v2 clock, ns since 1970; the time of day until the log has a reading.
+    pub fn v2_ns(&self, now: Instant) -> i64 {
+        let state = self.0.lock();
+        state.v2.unwrap_or(state.time_of_day).at(now)
+    }
+
+    /// The store has applied a reading of the v2 clock.
+    pub fn follow_v2(&self, now: Instant, time_ns: i64) {
+        self.0.lock().v2 = Some(Reading(now, time_ns));
     }
 }
 
@@ -74,45 +141,31 @@ mod tests {
     const HOUR: i64 = 3_600 * SECOND;
     const BEGUN: i64 = 1_800_000_000 * SECOND;
 
-    /// Looks twice a second for as many seconds; `wall` is how far the wall clock is off.
-    fn run(clock: &ClusterClock, from: Instant, seconds: u64, wall: i64, others: &[i64]) -> Instant {
-        let mut now = from;
-        for _ in 0..2 * seconds {
-            now += Duration::from_millis(500);
-            let true_ns = BEGUN + nanoseconds(now - from);
-            clock.follow(now, true_ns + wall, others.iter().map(|other| true_ns + other).collect());
-        }
-        now
-    }
-
     #[test]
-    fn a_clock_that_is_set_moves_no_deadline() {
+    fn the_time_of_day_is_that_of_most_members_at_once() {
         for step in [-3 * HOUR, 3 * HOUR] {
-            for others in [&[0, 0][..], &[0], &[], &[step, step]] {
-                let begun = Instant::now();
-                let clock = ClusterClock::new(begun, BEGUN);
-                clock.follow(begun, BEGUN, others.iter().map(|_| BEGUN).collect());
-                let now = run(&clock, begun, 100, step, others);
-                let off = clock.now_ns(now) - BEGUN - 100 * SECOND;
-                let is_outvoted = others.len() == 2 && others[0] == 0;
-                assert!(off.abs() <= if is_outvoted { SECOND } else { 10 * SECOND }, "{off} ns, {others:?}");
+            for (others, wanted) in [(&[0, 0][..], 0), (&[0], 0), (&[], step), (&[0, step], step), (&[step], step)] {
+                let now = Instant::now();
+                let clock = ClusterClock::new(now, BEGUN);
+                clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect());
+                assert_eq!(clock.now_ns(now), BEGUN + wanted, "{step} {others:?}");
+                assert_eq!(clock.steady_ns(now), BEGUN);
+                assert_eq!(clock.is_in_doubt(now), wanted > 0);
+                assert!(!clock.is_in_doubt(now + STEP_DOUBTED));
             }
         }
     }
 
+    /// The wall clocks were corrected while the first member ran. The second one starts later.
     #[test]
-    fn a_member_that_starts_with_a_wrong_clock_takes_the_others() {
-        let begun = Instant::now();
-        let clock = ClusterClock::new(begun, BEGUN - HOUR);
-        clock.follow(begun, BEGUN - HOUR, vec![BEGUN, BEGUN]);
-        assert_eq!(clock.now_ns(begun), BEGUN);
-    }
-
-    #[test]
-    fn small_corrections_are_followed() {
-        let begun = Instant::now();
-        let clock = ClusterClock::new(begun, BEGUN);
-        let now = run(&clock, begun, 20, SECOND, &[]);
-        assert_eq!(clock.now_ns(now), BEGUN + 21 * SECOND);
+    fn a_member_that_starts_takes_the_steady_clock_of_the_others() {
+        for correction in [-HOUR, HOUR] {
+            let begun = Instant::now();
+            let now = begun + Duration::from_secs(10);
+            let (first, second) = (ClusterClock::new(begun, BEGUN), ClusterClock::new(now, BEGUN + correction));
+            first.follow_steady(now, second.steady_reading(now));
+            second.follow_steady(now, first.steady_reading(now));
+            assert_eq!([first.steady_ns(now), second.steady_ns(now)], [BEGUN + 10 * SECOND; 2]);
+        }
     }
 }

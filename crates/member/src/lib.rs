@@ -9,6 +9,7 @@ pub mod board;
 pub mod cluster_clock;
 pub mod cluster_version;
 pub mod compactor;
+pub mod feature_level;
 pub mod features;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]
@@ -26,5 +27,6 @@ pub mod spans;
 pub mod tasks;
 pub mod threads;
 pub mod time_marks;
+pub mod time_of_day;
 pub mod timeline;
 pub mod waiting;

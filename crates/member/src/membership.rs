@@ -3,6 +3,7 @@
 //! Owns the notice of the own removal. The table of members is the store's, the connections are `peer`'s.
 
 use quorate_proto::etcdserverpb::Member;
+use std::collections::BTreeSet;
 use tokio::sync::watch;
 
 /// etcd's words for a member that is out for good.
@@ -11,22 +12,30 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 /// What a member is told that comes a second time.
 pub const DOUBLED: &str = "another process runs as this member";
 
-/// The notice that this member was removed; whoever learns of it first posts it.
+/// The notice that this member was removed.
 #[derive(Default)]
 pub struct Removal {
-    posted: watch::Sender<bool>,
+    /// The members that have said so. Each has durably applied the removal.
+    confirmed_by: watch::Sender<BTreeSet<u64>>,
 }
 
 impl Removal {
-    /// This member was removed.
-    pub fn post(&self) {
-        self.posted.send_replace(true);
+    /// A peer says that this member was removed.
+    pub fn post(&self, peer: u64) {
+        self.confirmed_by.send_if_modified(|peers| peers.insert(peer));
     }
 
-    /// Returns when it was.
+    /// Returns when any peer has said so.
     pub async fn posted(&self) {
         // The sender lives as long as `self`.
-        let _ = self.posted.subscribe().wait_for(|posted| *posted).await;
+        let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
+    }
+
+    /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.
+    pub async fn confirmed_by_quorum(&self, voters: &[u64]) {
+        let is_quorum =
+            |peers: &BTreeSet<u64>| 2 * voters.iter().filter(|id| peers.contains(id)).count() > voters.len();
+        let _ = self.confirmed_by.subscribe().wait_for(is_quorum).await;
     }
 }
 

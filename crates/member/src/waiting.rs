@@ -1,4 +1,4 @@
-//! Callers that wait: for a command's outcome, for a read's turn, for a lease's remaining time.
+//! Callers that wait: for a command's outcome, for a read's turn, for the time of a lease.
 //!
 //! Owns the ids of local commands. The invariant: every entry leaves the table by its answer, a refusal, its deadline or
 //! the end of the process, and each table has a bound, beyond which callers are refused at once.
@@ -53,6 +53,7 @@ impl Hasher for CountingHasher {
 type Map<V> = HashMap<u64, V, BuildHasherDefault<CountingHasher>>;
 type CommandAnswer = Result<Reply, CallError>;
 type ReadAnswer = Result<(), CallError>;
+type LeaseAnswer = Result<Option<u64>, CallError>;
 
 /// Where an answer goes.
 struct Awaiting<A> {
@@ -133,7 +134,7 @@ struct Reads {
     /// The group that the node has not taken yet: reads that arrive may still join it.
     open: Option<u64>,
     groups: Map<ReadGroup>,
-    leases: Map<(oneshot::Sender<Option<u64>>, u64)>,
+    leases: Map<(Awaiting<LeaseAnswer>, u64)>,
     /// Reads in all groups.
     grouped: usize,
     last_ticket: u64,
@@ -143,13 +144,16 @@ struct Reads {
 enum Delivery {
     Command(Awaiting<CommandAnswer>, CommandAnswer),
     Read(Awaiting<ReadAnswer>, ReadAnswer),
+    Lease(Awaiting<LeaseAnswer>, LeaseAnswer),
 }
 
 impl Delivery {
     /// Where it goes.
     fn thread(&self) -> usize {
         match self {
-            Self::Command(Awaiting { thread, .. }, _) | Self::Read(Awaiting { thread, .. }, _) => *thread,
+            Self::Command(Awaiting { thread, .. }, _)
+            | Self::Read(Awaiting { thread, .. }, _)
+            | Self::Lease(Awaiting { thread, .. }, _) => *thread,
         }
     }
 }
@@ -281,6 +285,7 @@ impl Waiting {
             match delivery {
                 Delivery::Command(caller, answer) => drop(caller.sender.send(answer)),
                 Delivery::Read(caller, answer) => drop(caller.sender.send(answer)),
+                Delivery::Lease(caller, answer) => drop(caller.sender.send(answer)),
             }
         }
         ready.shrink_to(KEPT_CAPACITY_MAX);
@@ -323,9 +328,9 @@ impl Waiting {
         self.hand_over(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
     }
 
-    /// Enters a question about a lease: its ticket, and where the answer will come.
-    pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<Option<u64>>), CallError> {
-        let (answer, receiver) = oneshot::channel();
+    /// Enters a renewal or a question about a lease: its ticket, and where the answer will come.
+    pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseAnswer>), CallError> {
+        let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
         reads.ensure_room()?;
         let ticket = reads.new_ticket();
@@ -333,12 +338,13 @@ impl Waiting {
         Ok((ticket, receiver))
     }
 
-    /// Answers a question about a lease.
-    pub fn answer_lease(&self, ticket: u64, remaining_ms: Option<u64>) {
-        let found = self.reads.lock().leases.remove(&ticket);
-        if let Some((sender, _)) = found {
-            let _ = sender.send(remaining_ms);
-        }
+    /// Answers requests about leases by their tickets.
+    pub fn answer_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseAnswer)>) {
+        let mut reads = self.reads.lock();
+        let deliver = |(ticket, answer)| Some(Delivery::Lease(reads.leases.remove(&ticket)?.0, answer));
+        let ready = answers.into_iter().filter_map(deliver).collect();
+        drop(reads);
+        self.hand_over(ready);
     }
 
     /// Takes out whoever waited beyond its deadline; each is told that time is up. Answers the next deadline of those who

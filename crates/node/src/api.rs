@@ -5,10 +5,11 @@
 
 use bytes::Bytes;
 use quorate_proto::quoratepb::{
-    Command, ConfState, LeaseRecord, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply, RecordsRequest,
-    SnapshotMeta,
+    Command, ConfState, LeaseRecord, LeaseReply, LeaseRequest, LogEntry, PeerMessage, RaftMessage, RecordName,
+    RecordsReply, RecordsRequest, SnapshotMeta,
 };
 use quorate_store::error::Error;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::members::Membership;
 use quorate_store::outcome::LeaseChange;
 
@@ -28,7 +29,7 @@ pub struct NodeConfig {
     pub log_bytes_max: usize,
     /// Commands that wait for a leader, for their turn, or for the log to be applied, at the most; more are refused.
     pub waiting_max: usize,
-    /// Tickets of linearizable reads that wait at the most; more are refused.
+    /// Tickets of linearizable reads that wait at the most, and as many of leases; more are refused.
     pub reads_max: usize,
     /// How long a command waits for a leader before it is refused, ms.
     pub waiting_ms_max: u64,
@@ -42,6 +43,8 @@ pub struct NodeConfig {
     /// New at every start of the process, greater than before ([`crate::wal::Wal::begin_life`]): tells forwarded commands of
     /// different lives apart.
     pub incarnation: u64,
+    /// Random for each process. Unlike the incarnation, it also differs between processes that start from copies of one folder.
+    pub process: u64,
 }
 
 /// Raft's state that must survive a crash.
@@ -92,13 +95,22 @@ pub enum Input {
         /// The caller's ticket.
         ticket: u64,
     },
-    /// How much of a lease's time remains; answered by [`Effect::LeaseRemaining`].
-    AskLease {
-        /// The caller's ticket.
-        ticket: u64,
-        /// The lease.
-        id: i64,
+    /// Callers here renew leases or ask for their time; answered by [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`]. Below
+    /// [`FeatureLevel::V0_3`] a renewal must be proposed as a command instead.
+    AskLeases(Vec<LeaseRequest>),
+    /// The time of day, about twice a second.
+    TimeOfDay {
+        /// Nanoseconds since 1970.
+        unix_ns: i64,
+        /// When that was, on the clock of the inputs.
+        at_ms: u64,
+        /// The earliest deadline in the store's v2 tree.
+        v2_deadline_ns: Option<i64>,
     },
+    /// The store has applied a reading of the v2 tree's clock, ns since 1970.
+    V2Time(i64),
+    /// The store has reached this feature level.
+    FeatureLevel(FeatureLevel),
     /// A member said something.
     Peer {
         /// The sender, as its connection proved.
@@ -150,7 +162,7 @@ pub enum Input {
         /// The raft message that came with it.
         message: RaftMessage,
     },
-    /// The store is that of the snapshot ([`Effect::InstallSnapshot`]), durably; its leases begin anew.
+    /// The store is that of the snapshot ([`Effect::InstallSnapshot`]), durably.
     SnapshotInstalled {
         /// Its position.
         point: SnapshotPoint,
@@ -242,12 +254,14 @@ pub enum Effect {
         /// Why.
         reason: Refusal,
     },
-    /// The answer to [`Input::AskLease`]: `None` when no such lease is known here.
-    LeaseRemaining {
-        /// The caller's ticket.
-        ticket: u64,
-        /// What remains, ms.
-        remaining_ms: Option<u64>,
+    /// The answers to [`Input::AskLeases`].
+    LeaseReplies(Vec<LeaseReply>),
+    /// These callers get no answer about their leases. A renewal may have taken effect all the same.
+    LeasesRefused {
+        /// Their tickets.
+        tickets: Vec<u64>,
+        /// Why.
+        reason: Refusal,
     },
     /// These commands were certainly not proposed, here or anywhere.
     Refused {

@@ -15,6 +15,7 @@ use crate::api::{CommittedEntry, Input, Payload, SnapshotPoint};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::quoratepb::RecordsReply;
 use quorate_store::error::DiskError;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::outcome::Outcome;
 use quorate_store::store::Store;
 use std::collections::VecDeque;
@@ -288,6 +289,12 @@ impl<W> Applier<W> {
         if let Some((index, digest)) = outcome.digest_asked {
             self.tell(Input::DigestAsked { index, digest });
         }
+        if let Some(level) = outcome.feature_level {
+            self.tell(Input::FeatureLevel(level));
+        }
+        if let Some(time_ns) = outcome.v2_time_ns {
+            self.tell(Input::V2Time(time_ns));
+        }
         if outcome.alarms_changed {
             self.tell_own_alarm();
         }
@@ -380,6 +387,12 @@ impl<W> Applier<W> {
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;
+        if position.feature_level > FeatureLevel::BASE {
+            self.tell(Input::FeatureLevel(position.feature_level));
+        }
+        if let Some(time_ns) = position.v2_time_ns {
+            self.tell(Input::V2Time(time_ns));
+        }
         self.tell(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
         if let Some(held) = self.held.take() {
             self.news.push(News::Replaced(index));

@@ -5,8 +5,10 @@
 //! only after the write that backs it; nobody campaigns between a snapshot and its durable installation.
 
 mod convert;
+mod election;
 mod log;
 mod membership;
+mod repeats;
 
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
 use bytes::Bytes;
@@ -14,6 +16,7 @@ pub(crate) use convert::{MembersStep, check_entries};
 use convert::{
     entry_from_raft, entry_to_raft, members_from_entry, message_from_raft, message_to_raft, snapshot_from_raft,
 };
+use election::Election;
 pub(crate) use log::ENTRY_OVERHEAD_BYTES;
 use log::MemoryLog;
 pub(crate) use membership::Joint;
@@ -22,8 +25,9 @@ use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage};
 use quorate_store::members::Membership;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use repeats::Repeats;
 use std::collections::VecDeque;
 
 /// Append messages on their way to one follower at the most. Each holds up to a megabyte: all together must be less than
@@ -33,9 +37,6 @@ const INFLIGHT_MESSAGES_MAX: usize = 40;
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 /// Committed entries handed to the store in one go at the most, bytes (one entry may be larger).
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
-/// Followers of a silent leader ask for votes so many ticks after each other: enough for an election within a machine room,
-/// or for one whose members hear of each other within a heartbeat.
-const STAGGER_TICKS: usize = 2;
 
 /// How consensus starts.
 pub(crate) struct ConsensusStart {
@@ -80,6 +81,8 @@ pub(crate) enum MessageClass {
     ReadIndex,
     PreVote,
     Append,
+    HeartbeatReply,
+    TimeoutNow,
     Other,
 }
 
@@ -90,6 +93,8 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
         kind if kind == MessageType::MsgReadIndex as u32 => MessageClass::ReadIndex,
         kind if kind == MessageType::MsgRequestPreVote as u32 => MessageClass::PreVote,
         kind if kind == MessageType::MsgAppend as u32 => MessageClass::Append,
+        kind if kind == MessageType::MsgHeartbeatResponse as u32 => MessageClass::HeartbeatReply,
+        kind if kind == MessageType::MsgTimeoutNow as u32 => MessageClass::TimeoutNow,
         _ => MessageClass::Other,
     }
 }
@@ -122,9 +127,10 @@ pub(crate) enum LogFault {
 /// One member's raft.
 pub(crate) struct Consensus {
     raw: RawNode<MemoryLog>,
-    random: StdRng,
-    /// Role and term of the candidate whose election timeout was drawn last, and that timeout.
-    drawn: (StateRole, u64, usize),
+    election: Election,
+    repeats: Repeats,
+    /// Counts the requests for a read index that followers sent to this member.
+    reads_forwarded: u64,
     id: u64,
     /// The members behind the last entry that was handed out: changes with raft's configuration.
     members: Membership,
@@ -144,6 +150,7 @@ impl Consensus {
         let config = raft::Config {
             id: start.id,
             election_tick: start.election_ticks.max(2),
+            max_election_tick: election::TIMEOUTS_MAX * start.election_ticks.max(2),
             heartbeat_tick: 1,
             applied: start.applied,
             max_size_per_msg: convert::APPEND_BYTES_MAX as u64,
@@ -169,60 +176,17 @@ impl Consensus {
         }
         Self {
             raw,
-            random: StdRng::seed_from_u64(start.seed ^ start.id.rotate_left(32)),
-            drawn: (StateRole::Leader, 0, 0),
+            election: Election::new(
+                StdRng::seed_from_u64(start.seed ^ start.id.rotate_left(32)),
+                start.hard_state.term,
+            ),
+            repeats: Repeats::default(),
+            reads_forwarded: 0,
             id: start.id,
             members: start.members,
             joint,
             handed_out: start.applied,
         }
-    }
-
-    /// After how many silent ticks this member asks for votes. Followers do so one after the other, by their ids: the
-    /// first one at the end of the election timeout, and it seldom has a rival. Whose attempt failed draws a time, as in
-    /// raft, so that no order of events repeats itself for ever.
-    fn patience(&mut self) -> usize {
-        let raft = &self.raw.raft;
-        let least = raft.election_timeout();
-        let (role, term) = (raft.state, raft.term);
-        if matches!(role, StateRole::Follower | StateRole::Leader) {
-            let before = |&id: &u64| id < self.id && id != raft.leader_id;
-            let rank = raft.prs().conf().voters().ids().iter().filter(before).count();
-            return least + (rank * STAGGER_TICKS).min(least - 1);
-        }
-        if (role, term) != (self.drawn.0, self.drawn.1) {
-            self.drawn = (role, term, self.random.random_range(least..2 * least));
-        }
-        self.drawn.2
-    }
-
-    /// Raft panics when it campaigns across a snapshot that is not installed yet, or wins alone with entries that are
-    /// not durable.
-    fn may_campaign(&self) -> bool {
-        let raft = &self.raw.raft;
-        let snapshot_pending = raft.snap().is_some() || raft.raft_log.applied < raft.store().first() - 1;
-        let durable = raft.raft_log.last_index() == raft.raft_log.persisted;
-        !snapshot_pending && (durable || !raft.prs().is_singleton())
-    }
-
-    /// Time passes. `yields`: this member asks for no votes now.
-    pub(crate) fn tick(&mut self, yields: bool) {
-        if self.is_leader() || (!yields && self.may_campaign()) {
-            // Raft draws its own jitter whenever a term or a role begins, and looks at it here only.
-            let patience = self.patience();
-            self.raw.raft.set_randomized_election_timeout(patience);
-            self.raw.tick();
-        } else {
-            // Others may get this member's vote.
-            let raft = &mut self.raw.raft;
-            raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
-        }
-    }
-
-    /// Whether the next tick ends the time in which this member votes for nobody, for the sake of its leader.
-    pub(crate) fn is_promise_ending(&self) -> bool {
-        let raft = &self.raw.raft;
-        self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()
     }
 
     /// Takes a message from the network, or a snapshot's message once the snapshot is here. Messages that break the
@@ -231,7 +195,7 @@ impl Consensus {
         if message.from != from || message.to != self.id {
             return None;
         }
-        let message = message_to_raft(message)?;
+        let mut message = message_to_raft(message)?;
         // A leader tells of commitment no more than the receiver is known to have. Raft would panic.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgHeartbeat
@@ -260,23 +224,22 @@ impl Consensus {
             // One that led in this term until it was started again is told of what it had.
             return self.is_leader().then_some(LogFault::OfSender);
         }
-        // The errors say that raft dropped the message, which the network may do as well.
-        let _ = self.raw.step(message);
+
+        if message.msg_type == MessageType::MsgAppendResponse && message.reject {
+            self.repeats.forget(from);
+        }
+        // Raft tells rounds apart by their context. If a copy of a request came late, a late reply to the first round would
+        // confirm every read before the copy. So the leader adds a number of its own, and takes it off in `next_round`.
+        if message.msg_type == MessageType::MsgReadIndex {
+            if !self.is_leader() {
+                return None;
+            }
+            self.reads_forwarded += 1;
+            let context = &mut message.entries[0].data;
+            *context = [context, &self.reads_forwarded.to_le_bytes()[..]].concat().into();
+        }
+        self.step_raft(message);
         None
-    }
-
-    /// Asks for votes, if raft's rules allow it at this moment.
-    pub(crate) fn campaign(&mut self) {
-        if !self.is_leader() && self.raw.raft.promotable() && self.may_campaign() {
-            let _ = self.raw.campaign();
-        }
-    }
-
-    /// Forgets who leads, so that this member grants pre-votes. The leader's next message undoes it.
-    pub(crate) fn forget_leader(&mut self) {
-        if !self.is_leader() {
-            self.raw.raft.leader_id = raft::INVALID_ID;
-        }
     }
 
     /// Appends an entry, if this member leads and may. `false`: nothing happened.
@@ -305,37 +268,20 @@ impl Consensus {
         self.raw.read_index(context.to_vec());
     }
 
-    /// Hands leadership to a voter; 0: to the one with most of the log. Nothing happens when this member does not lead.
+    /// Hands leadership to a voter. Nothing happens when this member does not lead.
     pub(crate) fn transfer_leader(&mut self, to: u64) {
-        if !self.is_leader() {
-            return;
-        }
-        let to = if to != 0 { Some(to) } else { self.best_matched() };
-        if let Some(to) = to {
+        if self.is_leader() {
             self.raw.transfer_leader(to);
         }
     }
 
-    /// Hands leadership to the voter with most of the log among those that are heard of; whether there is one.
-    pub(crate) fn transfer_to_active(&mut self) -> bool {
-        let is_active = |id: &u64| self.is_active(*id);
-        let Some(to) = self.best_matched().filter(is_active) else { return false };
-        let leads = self.is_leader();
-        if leads {
-            self.raw.transfer_leader(to);
-        }
-        leads
-    }
-
-    fn best_matched(&self) -> Option<u64> {
-        self.other_voters().into_iter().max_by_key(|&id| {
-            let (active, matched) =
-                self.raw.raft.prs().get(id).map_or((false, 0), |peer| (peer.recent_active, peer.matched));
-            (active, matched, std::cmp::Reverse(id))
-        })
+    /// The voter to which this leader is handing over.
+    pub(crate) fn transferee(&self) -> Option<u64> {
+        self.raw.raft.lead_transferee
     }
 
     pub(crate) fn report_unreachable(&mut self, peer: u64) {
+        self.repeats.forget(peer);
         self.raw.report_unreachable(peer);
     }
 
@@ -396,9 +342,15 @@ impl Consensus {
         }
         let mut ready = self.raw.ready();
         let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
-        for message in ready.take_messages() {
+        for mut message in ready.take_messages() {
+            if message.msg_type == MessageType::MsgReadIndexResp {
+                let context = &mut message.entries[0].data;
+                context.truncate(context.len() - size_of_val(&self.reads_forwarded));
+            }
             message_from_raft(message, &mut round.messages);
         }
+        let pause_ticks = self.raw.raft.election_timeout();
+        round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
             // These two promise nothing, and reads wait for them.
             let free = matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
@@ -479,6 +431,11 @@ impl Consensus {
     /// Whether this member is the only voter.
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
+    }
+
+    /// Whether these members are a quorum, in both halves of a joint configuration.
+    pub(crate) fn is_quorum(&self, members: impl Iterator<Item = u64>) -> bool {
+        self.raw.raft.prs().has_quorum(&members.collect())
     }
 
     /// The other voters, in ascending order.

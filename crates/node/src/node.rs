@@ -7,29 +7,33 @@
 
 mod commands;
 mod failover;
+mod handover;
 mod integrity;
+mod leases;
 mod members;
 mod record_repair;
 mod rounds;
-mod stall;
+mod v2_clock;
 mod writes;
 
 use crate::api::{CommittedEntry, Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint};
 use crate::consensus::{Consensus, ConsensusStart, Joint, LogFault, MessageClass, classify};
-use crate::leases::LeaseClocks;
 use crate::proposals::{Proposals, expiry_reason};
 use crate::reads::Reads;
 use crate::wal::Recovered;
 use failover::Failover;
+use handover::Handover;
 use integrity::{Integrity, is_repair};
+use leases::Leases;
 use members::Changes;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{LogDiffers, PeerMessage, RaftMessage};
+use quorate_proto::quoratepb::{LogDiffers, MemberReport, PeerMessage, RaftMessage};
+use quorate_store::feature_level::FeatureLevel;
+use quorate_store::outcome::LeaseChange;
 use quorate_store::store::Position;
 use record_repair::RecordRepair;
-use rounds::Leadership;
-use stall::Stall;
 use std::collections::{BTreeMap, VecDeque};
+use v2_clock::{Reading, V2Clock};
 use writes::{Write, log_of_store};
 
 /// One member.
@@ -38,12 +42,14 @@ pub struct Node {
     consensus: Consensus,
     proposals: Proposals,
     reads: Reads,
-    leases: LeaseClocks,
+    leases: Leases,
+    v2_clock: V2Clock,
+    /// As the store has applied it.
+    feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
-    last_input_ms: u64,
-    /// When this member knew of somebody who leads.
-    led_ms: u64,
+    /// The time of the newest input.
+    now_ms: u64,
     /// The term at start: who reached this member in it may have reached its predecessor.
     start_term: u64,
     role: Role,
@@ -56,6 +62,8 @@ pub struct Node {
     /// Memory that the entries in `writes` take, bytes.
     writes_bytes: usize,
     write_number: u64,
+    /// The number of the newest durable write.
+    write_persisted: u64,
     /// A hard state that goes with the next write.
     hard_state_unwritten: Option<HardState>,
     /// The commit index at the last tick.
@@ -75,13 +83,12 @@ pub struct Node {
     /// The newest term that is durable here.
     durable_term: u64,
     context_counter: u64,
-    leadership: Leadership,
     /// Questions for the read index that came before this leader's term had a committed entry, by sender.
     reads_held: BTreeMap<u64, RaftMessage>,
     failover: Failover,
     snapshots: Snapshots,
     changes: Changes,
-    stall: Stall,
+    handover: Handover,
     integrity: Integrity,
     record_repair: RecordRepair,
     checkpointed: u64,
@@ -147,18 +154,17 @@ impl Node {
             applied: store.applied_index,
             members: store.members,
         });
-        let mut leases = LeaseClocks::default();
-        leases.load(now_ms, &store.leases);
         let mut node = Self {
             start_term: hard_state.term,
             consensus,
             proposals: Proposals::default(),
             reads: Reads::default(),
-            leases,
+            leases: Leases::new(now_ms, config.process, &store.leases),
+            v2_clock: V2Clock::new(store.v2_time_ns.map(|time_ns| Reading { time_ns, at_ms: now_ms })),
+            feature_level: store.feature_level,
             effects: Vec::new(),
             ticks: 0,
-            last_input_ms: now_ms,
-            led_ms: now_ms,
+            now_ms,
             role: Role::default(),
             last_leader: 0,
             leader_changes: 0,
@@ -166,6 +172,7 @@ impl Node {
             applied: store.applied_index,
             write_number: writes.len() as u64,
             writes,
+            write_persisted: 0,
             writes_bytes: 0,
             hard_state_unwritten: None,
             commit_at_tick: hard_state.commit,
@@ -177,12 +184,11 @@ impl Node {
             alone_since: None,
             durable_term: hard_state.term,
             context_counter: 0,
-            leadership: Leadership::Confirmed,
             reads_held: BTreeMap::new(),
             failover: Failover::default(),
             snapshots: Snapshots::default(),
             changes: Changes::default(),
-            stall: Stall::default(),
+            handover: Handover::default(),
             integrity: Integrity::default(),
             record_repair: RecordRepair::default(),
             checkpointed: store.applied_index,
@@ -197,11 +203,7 @@ impl Node {
 
     /// Takes an input. `now_ms` never goes back.
     pub fn handle(&mut self, now_ms: u64, input: Input) {
-        let pause_ms = now_ms.saturating_sub(self.last_input_ms);
-        if pause_ms > self.election_ms() {
-            self.leadership = Leadership::Doubtful;
-        }
-        self.last_input_ms = now_ms;
+        self.now_ms = now_ms;
         let hears_leader = matches!(&input, Input::Peer { from, .. } if *from == self.role.leader);
         if self.role.leads || hears_leader {
             self.note_leader(now_ms);
@@ -219,21 +221,18 @@ impl Node {
                     self.effects.push(Effect::ReadFailed { tickets: vec![ticket], reason });
                 }
             }
-            Input::AskLease { ticket, id } => {
-                let remaining_ms = self.leases.remaining_ms(now_ms, id);
-                self.effects.push(Effect::LeaseRemaining { ticket, remaining_ms });
+            Input::AskLeases(requests) => self.ask_leases(now_ms, requests),
+            Input::TimeOfDay { unix_ns, at_ms, v2_deadline_ns } => {
+                self.hear_time_of_day(now_ms, Reading { time_ns: unix_ns, at_ms }, v2_deadline_ns)
             }
+            Input::V2Time(time_ns) => self.v2_clock.applied = Some(Reading { time_ns, at_ms: now_ms }),
+            Input::FeatureLevel(level) => self.feature_level = self.feature_level.max(level),
             Input::Peer { from, message } => self.hear(now_ms, from, message),
             Input::PeerLost { peer, refused } => self.lose(peer, refused),
             Input::Persisted { number } => self.persisted(number),
             Input::Applied { index, leases } => {
                 if index >= self.applied {
-                    self.applied = index;
-                    for change in leases {
-                        self.leases.change(now_ms, change);
-                    }
-                    self.consensus.applied(index);
-                    self.proposals.applied(index);
+                    self.store_applied(now_ms, index, leases);
                     self.trim();
                 }
             }
@@ -267,10 +266,8 @@ impl Node {
             Input::DigestAsked { index, digest } => self.report_digest(now_ms, index, digest),
             Input::SnapshotInstalled { point, leases, .. } if self.is_repairing() => {
                 assert!(self.store_replaced(point.index), "only the accepted store is installed");
-                self.applied = self.applied.max(point.index);
-                self.leases.load(now_ms, &leases);
-                self.consensus.applied(self.applied);
-                self.proposals.applied(self.applied);
+                self.leases.clocks.load(now_ms, &leases);
+                self.store_applied(now_ms, self.applied.max(point.index), Vec::new());
             }
             Input::SnapshotInstalled { point, leases, members } => {
                 self.store_replaced(point.index);
@@ -281,12 +278,12 @@ impl Node {
                     "only the accepted snapshot is installed"
                 );
                 self.applied = point.index;
-                self.leases.load(now_ms, &leases);
+                self.leases.clocks.load(now_ms, &leases);
                 self.consensus.set_members(members);
                 self.proposals.applied(point.index);
                 self.release_writes();
             }
-            Input::TransferLeader { to } => self.consensus.transfer_leader(to),
+            Input::TransferLeader { to } => self.transfer_leader(to),
         }
         self.observe_role();
     }
@@ -296,13 +293,27 @@ impl Node {
         self.config.tick_ms.saturating_mul(self.config.election_ticks as u64)
     }
 
-    /// Somebody leads now. After a longer silence clients first get the time back in which they could renew no lease.
-    fn note_leader(&mut self, now_ms: u64) {
-        let silence_ms = now_ms.saturating_sub(self.led_ms);
-        if silence_ms > self.election_ms() {
-            self.leases.put_off(now_ms, silence_ms);
+    fn store_applied(&mut self, now_ms: u64, index: u64, changes: Vec<LeaseChange>) {
+        self.applied = index;
+        self.consensus.applied(index);
+        self.proposals.applied(index);
+
+        for change in changes {
+            self.leases.clocks.change(now_ms, change);
         }
-        self.led_ms = now_ms;
+        if let Some(leader) = &mut self.leases.leader {
+            leader.applied(now_ms, index, &mut self.leases.clocks);
+        }
+    }
+
+    /// Whether this member leads and its store has applied everything of earlier terms.
+    fn is_store_current(&self) -> bool {
+        self.role.leads && self.consensus.applied_in_term() && !self.is_store_broken()
+    }
+
+    /// Why a read or a request about a lease has found no answer in time.
+    fn timeout_reason(&self) -> Refusal {
+        if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
     }
 
     /// What is to be done after the inputs so far, in order.
@@ -313,6 +324,8 @@ impl Node {
         loop {
             self.observe_role();
             self.release_reads_held();
+            self.move_leases(now_ms);
+            self.take_v2_clock(now_ms);
             self.move_changes();
             self.move_commands(now_ms);
             self.ask_for_reads();
@@ -346,6 +359,7 @@ impl Node {
         self.reads.awaits_applied()
             || self.proposals.awaits_applied()
             || self.consensus.joint() != Joint::No
+            || self.leases.leader.as_ref().is_some_and(|leader| leader.awaits_applied())
             || (self.role.leads && !self.consensus.applied_in_term())
     }
 
@@ -388,12 +402,11 @@ impl Node {
         if let Some(before_ms) = now_ms.checked_sub(self.config.waiting_ms_max) {
             let tickets = self.reads.take_expired(before_ms);
             if !tickets.is_empty() {
-                let reason = if leader == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged };
-                self.effects.push(Effect::ReadFailed { tickets, reason });
+                self.effects.push(Effect::ReadFailed { tickets, reason: self.timeout_reason() });
             }
         }
         self.campaign_after_loss();
-        self.propose_expiries(now_ms);
+        self.tick_leases(now_ms);
         self.promote_caught_up(now_ms);
         self.hand_over_when_replaced();
         self.hand_over_when_stalled();
@@ -421,17 +434,18 @@ impl Node {
             self.snapshots.pins.clear();
             if role.leader == 0 {
                 // No quorum heard it for so long.
-                self.led_ms = self.led_ms.saturating_sub(self.election_ms());
+                self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
                 self.campaign_later();
             }
         }
         if role.leads && !before.leads {
-            // Its first committed entry is a round of a quorum that began after any pause.
-            self.leadership = Leadership::Confirmed;
             self.changes = Changes::default();
         }
+        self.change_lease_role();
+        self.v2_clock.change_role();
+        self.handover.change_role();
         self.proposals.release_forwards();
         if role.leader != 0 {
             self.failover.campaign_in_ticks = None;
@@ -458,6 +472,12 @@ impl Node {
             Some(Kind::RecordsRequest(request)) => self.hear_records_request(from, request),
             Some(Kind::RecordsReply(reply)) => self.hear_records(from, reply),
             Some(Kind::LogDiffers(told)) => self.hear_log_differs(from, told),
+            Some(Kind::LeaseRequests(requests)) => self.hear_lease_requests(from, requests),
+            Some(Kind::LeaseReplies(replies)) => self.hear_lease_replies(replies),
+            Some(Kind::LeaseUpdate(update)) => self.hear_lease_update(now_ms, from, update),
+            Some(Kind::LeaseUpdateAck(ack)) => self.hear_lease_ack(from, ack),
+            Some(Kind::DeadlinesRequest(request)) => self.hear_deadlines_request(now_ms, from, request),
+            Some(Kind::DeadlinesReply(reply)) => self.hear_deadlines(now_ms, from, reply),
             // A probe is the transport's own matter.
             Some(Kind::Probe(_)) | None => {}
         }
@@ -478,7 +498,12 @@ impl Node {
             }
             // The leader sends it again.
             MessageClass::Append if self.is_overloaded() => return,
-            MessageClass::Append | MessageClass::ReadIndex | MessageClass::PreVote | MessageClass::Other => {}
+            // It could not serve as the leader.
+            MessageClass::TimeoutNow if self.report().stalled => return,
+            MessageClass::HeartbeatReply if self.role.leads && message.term == self.role.term => {
+                self.hear_report(from, message.report);
+            }
+            _ => {}
         }
         let last_index = self.consensus.last_index();
         match self.consensus.step(from, message) {
@@ -490,6 +515,16 @@ impl Node {
             Some(LogFault::OfSender) => {
                 self.send_kind(from, Kind::LogDiffers(LogDiffers { term: self.consensus.term(), last_index }));
             }
+        }
+    }
+
+    fn hear_report(&mut self, from: u64, report: Option<MemberReport>) {
+        if self.consensus.matched(from).is_none() {
+            return;
+        }
+        self.handover.hear(from, report, self.ticks);
+        if let (Some(leader), Some(report)) = (&mut self.leases.leader, report) {
+            leader.hear_copy(from, report.lease_copy);
         }
     }
 
@@ -506,8 +541,11 @@ impl Node {
     }
 
     fn send(&mut self, messages: Vec<RaftMessage>) {
-        for message in messages {
+        for mut message in messages {
             let to = message.to;
+            if classify(&message) == MessageClass::HeartbeatReply {
+                message.report = Some(self.report());
+            }
             match &message.snapshot {
                 // Nobody is to get a store that is not to be trusted.
                 Some(_) if self.is_store_broken() => self.consensus.report_snapshot(to, false),

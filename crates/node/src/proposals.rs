@@ -26,6 +26,12 @@ const FORWARDED_BYTES_MAX: usize = 64 << 20;
 /// Changes of members that wait for their turn, at the most.
 const CHANGES_MAX: usize = 64;
 
+/// Processes of one member whose forwards are remembered.
+const PROCESSES_MAX: usize = 64;
+
+/// A `Forward`'s incarnation and process. Neither is ordered: a member may start from an older copy of its folder.
+type Process = (u64, u64);
+
 /// Where a command came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -81,8 +87,8 @@ pub(crate) struct Proposals {
     committed_term: u64,
     /// The receiver rejected, though it still seems to lead: wait for the next tick.
     forward_held: bool,
-    /// The newest (incarnation, sequence) seen of each member.
-    seen: BTreeMap<u64, (u64, u64)>,
+    /// For each member, the newest sequence number seen of each of its latest processes.
+    seen: BTreeMap<u64, VecDeque<(Process, u64)>>,
     /// Entries handed to the store and not applied: index, commands, bytes.
     backlog: VecDeque<(u64, usize, usize)>,
     backlog_commands: usize,
@@ -101,16 +107,12 @@ pub(crate) enum ForwardVerdict {
 }
 
 fn may_exceed_backlog(command: &Command) -> bool {
-    matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_) | Operation::LeaseExpire(_)))
+    matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
 /// What a leader proposes of its own accord: void without its leadership, and nobody waits for it.
 fn is_own(command: &Command) -> bool {
-    command.id == 0
-        && matches!(
-            command.operation,
-            Some(Operation::LeaseExpire(_) | Operation::MemberChange(_) | Operation::DigestCheck(_))
-        )
+    command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
 
 fn is_change(command: &Command) -> bool {
@@ -137,7 +139,7 @@ impl Proposals {
         refused
     }
 
-    /// Queues what this leader asks for by itself (expiries, promotions); it is little, see the callers' bounds.
+    /// Queues what this leader asks for by itself (promotions, digests); it is little, see the callers' bounds.
     pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
         self.push(now_ms, Command { id: 0, operation: Some(operation), caller }, Origin::Here);
     }
@@ -162,11 +164,11 @@ impl Proposals {
         leads: bool,
         since_term: u64,
     ) -> ForwardVerdict {
-        let newest = self.seen.entry(from).or_default();
-        if (forward.incarnation, forward.sequence) <= *newest || forward.term <= since_term {
+        let newest = self.newest_seen(from, (forward.incarnation, forward.process));
+        if forward.sequence <= *newest || forward.term <= since_term {
             return ForwardVerdict::Dropped;
         }
-        *newest = (forward.incarnation, forward.sequence);
+        *newest = forward.sequence;
         if !leads || self.waiting.len() >= config.waiting_max || self.changes.len() >= CHANGES_MAX {
             return ForwardVerdict::Rejected;
         }
@@ -175,6 +177,16 @@ impl Proposals {
             self.push(now_ms, command, origin);
         }
         ForwardVerdict::Taken
+    }
+
+    fn newest_seen(&mut self, from: u64, process: Process) -> &mut u64 {
+        let processes = self.seen.entry(from).or_default();
+        let position = processes.iter().position(|(known, _)| *known == process).unwrap_or_else(|| {
+            processes.truncate(PROCESSES_MAX - 1);
+            processes.push_front((process, 0));
+            0
+        });
+        &mut processes[position].1
     }
 
     /// Nobody waits for these any more. What stands in no log yet is dropped, and what another member was sent, or this one wrote
@@ -196,16 +208,20 @@ impl Proposals {
         self.waiting.is_empty()
     }
 
-    /// Encodes the oldest commands as a batch: those that fit into `bytes_max`, one at least. They keep waiting until
-    /// [`Self::proposed`].
-    pub(crate) fn encode_batch(&self, bytes_max: usize) -> (Bytes, usize) {
+    /// The oldest commands that fit into `bytes_max`, one at least.
+    pub(crate) fn next_batch(&mut self, bytes_max: usize) -> impl Iterator<Item = &mut Command> {
         let count = self.count_within(bytes_max, usize::MAX);
+        self.waiting.iter_mut().take(count).map(|waiting| &mut waiting.command)
+    }
+
+    /// Encodes the oldest `count` commands as a batch. They keep waiting until [`Self::proposed`].
+    pub(crate) fn encode_batch(&self, count: usize) -> Bytes {
         let bytes = self.waiting.iter().take(count).map(|waiting| waiting.bytes).sum();
         let mut batch = BytesMut::with_capacity(bytes);
         for waiting in self.waiting.iter().take(count) {
             prost::encoding::message::encode(1, &waiting.command, &mut batch);
         }
-        (batch.freeze(), count)
+        batch.freeze()
     }
 
     fn count_within(&self, bytes_max: usize, count_max: usize) -> usize {
@@ -262,7 +278,13 @@ impl Proposals {
             let Some((sent_ms, id)) = self.forwarded_order.pop_front() else { break };
             self.forget_sent(sent_ms, id);
         }
-        Some(Forward { incarnation: config.incarnation, sequence: self.sequence, commands, term })
+        Some(Forward {
+            incarnation: config.incarnation,
+            process: config.process,
+            sequence: self.sequence,
+            commands,
+            term,
+        })
     }
 
     fn forget_sent(&mut self, sent_ms: u64, id: u64) {
@@ -310,7 +332,7 @@ impl Proposals {
         self.forward_held = false;
     }
 
-    /// This member does not lead any more: other members' commands go back, and the expiries of its term are moot.
+    /// This member does not lead any more: other members' commands go back, and its own are moot.
     pub(crate) fn stop_leading(&mut self, leader: u64) -> Vec<(u64, ForwardRejected)> {
         let mut foreign = Vec::new();
         for queue in [&mut self.waiting, &mut self.changes] {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 /// A lost question or answer is repeated after so many ticks.
-pub(crate) const RETRY_TICKS: u64 = 2;
+const RETRY_TICKS: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 struct Ticket {

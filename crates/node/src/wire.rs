@@ -24,6 +24,12 @@ pub fn is_append(message: &PeerMessage) -> bool {
     matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
+/// Whether it carries commands, entries or records. These may be large, and the first two must keep their order among themselves.
+/// All other messages are small or paced, and may overtake them.
+pub fn is_bulk(message: &PeerMessage) -> bool {
+    is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
+}
+
 /// What a snapshot begins with.
 pub fn snapshot_message(bytes: Bytes) -> Result<RaftMessage, NoMessage> {
     let message = decode(bytes, &QUORATEPB_RAFTMESSAGE)?;

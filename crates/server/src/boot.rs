@@ -15,18 +15,19 @@ use crate::api::cluster::promotion;
 use crate::api::{ClientSurface, ClusterView, PortSettings};
 use crate::auth::Authenticator;
 use crate::backup;
-use crate::config::{Config, InitialClusterState};
+use crate::config::{Config, InitialClusterState, REQUEST_BYTES_MAX};
 use crate::http::watching;
 use crate::port::accept_clients;
-use crate::v2;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, lock_folders, open_data, tell_defragmentation};
 use quorate_backup::key::Key;
 use quorate_folder::layout::REVISION_SEGMENT_BYTES;
 use quorate_member::backend::{Backend, BackendParts, Identity, Limits, leaderless_ms};
 use quorate_member::board::{Clock, StatusBoard};
+use quorate_member::cluster_clock::ClusterClock;
 use quorate_member::cluster_version;
 use quorate_member::compactor;
+use quorate_member::feature_level;
 use quorate_member::integrity;
 use quorate_member::logging::FATAL;
 use quorate_member::mailbox::Mailbox;
@@ -46,6 +47,7 @@ use quorate_member::threads::disk::DiskTask;
 use quorate_member::threads::node::NodeThread;
 use quorate_member::threads::pace::Pace;
 use quorate_member::time_marks;
+use quorate_member::time_of_day;
 use quorate_member::waiting::{COMMANDS_MAX, READS_MAX, Waiting};
 use quorate_net::client_threads;
 use quorate_net::client_threads::ClientThreads;
@@ -67,9 +69,10 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 
 /// Commands joined into one raft entry, bytes, unless one command alone is larger.
-const ENTRY_BYTES: usize = 1 << 20;
-/// What a request may grow by on its way into the log, bytes.
-const ENTRY_OVERHEAD_BYTES: usize = 512 << 10;
+const ENTRY_BYTES: usize = 2 << 20;
+/// A message between members at the most, bytes. It holds one entry or several small ones. It follows no flag, since a member must
+/// take the largest request that any other member may accept.
+const FRAME_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;
 /// Log kept in memory for followers that lag, bytes.
 const LOG_BYTES_MAX: usize = 16 << 20;
 /// The term that members know before the first election. etcd writes a new cluster's first entries at it, so that the first
@@ -81,7 +84,7 @@ const BLOCKING_THREADS_MAX: usize = 16;
 const HAND_OVER_WAIT: Duration = Duration::from_millis(600);
 /// How often a leader that stops looks whether anybody is left.
 const CONNECTED_LOOK: Duration = Duration::from_millis(10);
-/// Election timeouts that a removed member goes on for: who has not applied its removal may need its vote so long.
+/// Election timeouts that a removed member goes on for at the most: members that have not applied its removal may need its vote.
 const REMOVED_WAIT_ELECTIONS: u32 = 3;
 /// How long open connections get to end.
 const CONNECTIONS_WAIT: Duration = Duration::from_millis(200);
@@ -293,15 +296,19 @@ fn start_threads(
         .enable_all()
         .build()
         .context("cannot start the node's runtime")?;
-    let entry_bytes_max = ENTRY_BYTES.max(config.max_request_bytes + ENTRY_OVERHEAD_BYTES);
+    let point = store.position();
+    let cluster_clock = Arc::new(ClusterClock::default());
+    if let Some(time_ns) = point.v2_time_ns {
+        cluster_clock.follow_v2(Instant::now(), time_ns);
+    }
+    // Random: a copy of the data folder has the same life.
+    let process = rand::random::<u64>().max(1);
     let transport = Transport::new(PeerConfig {
         cluster_id: identity.cluster_id,
         member_id: identity.member_id,
-        // Random: a copy of the data folder has the same life.
-        process: rand::random::<u64>().max(1),
+        process,
         given_urls: config.given_peer_urls.clone(),
-        // A message of raft holds entries of about one megabyte together, or one longer entry.
-        frame_bytes_max: 4 * entry_bytes_max,
+        frame_bytes_max: FRAME_BYTES_MAX,
         mailbox: mailbox.clone(),
         reader: reader.clone(),
         apply: apply_tasks.clone(),
@@ -311,18 +318,18 @@ fn start_threads(
         runtime: node_runtime.handle().clone(),
         bulk_runtime: Handle::current(),
         removal: Arc::default(),
+        cluster_clock: cluster_clock.clone(),
     });
     transport.refresh(&reader.members(), |id| reader.is_removed(id));
     if config.integrity.initial_check {
         integrity::check_at_start(&reader);
     }
-    let point = store.position();
     let node_config = NodeConfig {
         id: identity.member_id,
         election_ticks: usize::try_from(config.election_timeout_ms / config.heartbeat_interval_ms)
             .expect("bounded by the longest election timeout"),
         tick_ms: config.heartbeat_interval_ms,
-        entry_bytes_max,
+        entry_bytes_max: ENTRY_BYTES,
         log_bytes_max: LOG_BYTES_MAX,
         waiting_max: COMMANDS_MAX,
         // Each ticket is one read at the least.
@@ -332,6 +339,7 @@ fn start_threads(
         early_election: config.early_election,
         digest_interval_ms: u64::try_from(config.integrity.digest_interval.as_millis()).unwrap_or(u64::MAX),
         incarnation: life,
+        process,
     };
     let node = Node::new(node_config, recovered, point, clock.now_ms());
     let backend = Backend::new(BackendParts {
@@ -358,6 +366,7 @@ fn start_threads(
         waiting: waiting.clone(),
         status: status.clone(),
         clock,
+        cluster_clock,
         election_timeout_ms: config.election_timeout_ms,
         metrics: metrics.clone(),
         client_threads,
@@ -379,6 +388,7 @@ fn start_threads(
         checkpoints: Checkpoints::start(apply_tasks.clone(), metrics.clone())
             .context("cannot start the thread for checkpoints")?,
         entries_since_checkpoint: 0,
+        is_checkpoint_wanted: false,
         compaction: None,
         defragmenting: Vec::new(),
         pace: Pace::new(Instant::now()),
@@ -434,9 +444,11 @@ async fn run_member(
     let rights_are_certain = data.rights_are_certain();
     let running = start_threads(&config, data, dialer, &metrics, threads.count())?;
     threads.spawn_on_each(|| running.backend.clone().run_gathering());
+    threads.spawn_on_each(|| running.backend.clone().run_lease_gathering());
     threads.spawn_on_each(|| running.backend.clone().run_delivery());
     tokio::spawn(running.backend.clone().run_expiry());
-    tokio::spawn(v2::run_expiry(running.backend.clone(), metrics.clone(), running.transport.clone()));
+    tokio::spawn(time_of_day::run(running.backend.clone(), running.transport.clone()));
+    tokio::spawn(feature_level::run(running.backend.clone(), running.transport.clone()));
     tokio::spawn(time_marks::run(running.backend.clone()));
     let encrypts_backups = backup_key.is_some();
     let backup = backup::Parts {
@@ -447,6 +459,7 @@ async fn run_member(
         settings: config.backup.clone(),
         key: backup_key,
         begins_anew: config.force_new_cluster,
+        refusal_logged: String::new(),
     };
     tokio::spawn(backup::run(backup, room::free_bytes));
     tokio::spawn(quota_watch::run(running.backend.clone(), running.transport.clone()));
@@ -537,7 +550,8 @@ async fn run_member(
             part_from_clients(&stop, &running.waiting, room.acquire_many(connections_max)).await;
             // Those that have not applied its removal may still need the vote of a member that served.
             if *readiness.borrow() {
-                tokio::time::sleep(removed_wait).await;
+                let voters = other_voters(&running.backend);
+                let _ = tokio::time::timeout(removed_wait, removal.confirmed_by_quorum(&voters)).await;
             }
         }
     }
@@ -601,12 +615,14 @@ async fn stop_member(running: Running, stop: &watch::Sender<bool>, all_left: imp
     transport.stop();
 }
 
+fn other_voters(backend: &Backend) -> Vec<u64> {
+    let is_other_voter = |member: &&Member| member.id != backend.identity().member_id && !member.is_learner;
+    backend.reader().members().iter().filter(is_other_voter).map(|member| member.id).collect()
+}
+
 /// Returns when this member is connected to no other voter: all may be stopping together.
 async fn nobody_left(backend: &Backend, transport: &Transport) {
-    let own_id = backend.identity().member_id;
-    let is_other_voter = |member: &Member| member.id != own_id && !member.is_learner;
-    let others: Vec<u64> =
-        backend.reader().members().iter().filter(|member| is_other_voter(member)).map(|member| member.id).collect();
+    let others = other_voters(backend);
     while others.iter().any(|&id| transport.active_since(id).is_some()) {
         tokio::time::sleep(CONNECTED_LOOK).await;
     }

@@ -5,10 +5,11 @@
 
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
-use quorate_member::peer::{ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, VERSION_HEADER, fetch};
+use quorate_member::peer::{CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, VERSION_HEADER, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::downgrade::MinorVersion;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_text::urls::{Address, parse as parse_url};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -28,6 +29,8 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<Member>,
     /// Whether the answer came from Quorate.
     is_quorate: bool,
+    /// What all of its members must understand.
+    level: FeatureLevel,
     /// The members that have connected to any of those asked.
     heard: BTreeSet<u64>,
 }
@@ -53,6 +56,12 @@ pub(crate) async fn join(config: &Config, dialer: &TlsDialer) -> anyhow::Result<
         cluster.is_quorate,
         "incompatible with current running cluster: it answers as etcd. Members of etcd and of Quorate share no log; move \
          the data by a snapshot instead"
+    );
+    ensure!(
+        cluster.level <= FeatureLevel::NEWEST,
+        "incompatible with current running cluster: {}; this member runs {}",
+        cluster.level.requirement(),
+        quorate_net::version::QUORATE
     );
     ensure_unknown(&cluster, own_id)?;
     ensure!(is_compatible(&urls, dialer).await, "incompatible with current running cluster");
@@ -200,7 +209,8 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let members = list.as_array()?.iter().map(parse_member).collect::<Option<Vec<Member>>>()?;
     let heard = header(HEARD_HEADER).unwrap_or_default().split(',');
     let heard = heard.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
-    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), heard })
+    let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
+    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {

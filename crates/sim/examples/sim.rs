@@ -55,6 +55,9 @@ struct Arguments {
     /// Let the members upload a continuous backup, and restore some of it.
     #[arg(long)]
     backup: bool,
+    /// Give each member a slow disk, a slow line and flags of its own, and demand progress under lasting faults.
+    #[arg(long, conflicts_with_all = ["members", "rot", "admin", "integrity"])]
+    slow: bool,
     /// Let faults strike ten times as long.
     #[arg(long)]
     long: bool,
@@ -93,7 +96,8 @@ fn replay(seed: u64, options: Options) -> String {
     let locks = if options.locks { " --locks" } else { "" };
     let threads = if options.threads { " --threads" } else { "" };
     let backup = if options.backup { " --backup" } else { "" };
-    let flags = format!("{plant}{long}{rot}{members}{integrity}{admin}{busy}{locks}{threads}{backup}");
+    let slow = if options.slow { " --slow" } else { "" };
+    let flags = format!("{plant}{long}{rot}{members}{integrity}{admin}{busy}{locks}{threads}{backup}{slow}");
     format!("cargo run --release -p quorate-sim --example sim -- --seed {seed}{flags} --trace")
 }
 
@@ -124,6 +128,8 @@ fn add(sum: &mut Counts, counts: &Counts) {
     sum.records_repaired += counts.records_repaired;
     sum.restores += counts.restores;
     sum.backup_gaps += counts.backup_gaps;
+    sum.renewals += counts.renewals;
+    sum.shock_us = sum.shock_us.max(counts.shock_us);
     sum.recovery_us = sum.recovery_us.max(counts.recovery_us);
 }
 
@@ -141,6 +147,7 @@ fn main() -> ExitCode {
         threads: arguments.threads,
         integrity: arguments.integrity,
         backup: arguments.backup,
+        slow: arguments.slow,
     };
     let usual_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -15,6 +15,13 @@ pub enum Request {
     Range(RangeRequest),
     /// How much of a lease's time remains.
     LeaseRemaining(i64),
+    /// What a renewal or the question above turns into at a member that has reached feature level 3.
+    LeaseAtLeader {
+        /// The lease.
+        id: i64,
+        /// Whether it is a renewal.
+        renews: bool,
+    },
 }
 
 /// What a client was told.

@@ -240,6 +240,7 @@ impl Model {
                 self.limits.alarm(request, caller.is_some_and(|caller| caller.cluster));
                 Body::Done
             }
+            Some(Operation::FeatureLevelSet(_)) => Body::Done,
             Some(Operation::ClusterVersionSet(request)) => {
                 self.limits.set_version(&request.version);
                 Body::Done

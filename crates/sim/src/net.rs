@@ -41,6 +41,8 @@ pub struct Net {
     random: Random,
     /// How bad it is at the moment.
     pub faults: NetFaults,
+    /// For each member, what its line adds to every message, us. The slower of the two ends counts. May be empty.
+    pub lines_us: Vec<u64>,
     /// Directions that carry nothing: (from, to).
     cut: BTreeSet<(usize, usize)>,
     last_arrival_us: BTreeMap<(usize, usize), u64>,
@@ -49,7 +51,7 @@ pub struct Net {
 impl Net {
     /// A network where everybody reaches everybody.
     pub fn new(random: Random, faults: NetFaults) -> Self {
-        Self { random, faults, cut: BTreeSet::new(), last_arrival_us: BTreeMap::new() }
+        Self { random, faults, lines_us: Vec::new(), cut: BTreeSet::new(), last_arrival_us: BTreeMap::new() }
     }
 
     /// Stops messages of one direction.
@@ -80,7 +82,8 @@ impl Net {
             if self.random.permille(faults.straggler_permille) {
                 delay_us *= 100;
             }
-            *arrival_us = now_us + delay_us;
+            let line_us = self.lines_us.get(from).max(self.lines_us.get(to)).unwrap_or(&0);
+            *arrival_us = now_us + line_us + delay_us;
             if faults.in_order {
                 let last_us = self.last_arrival_us.entry((from, to)).or_insert(0);
                 *arrival_us = (*arrival_us).max(*last_us + 1);
@@ -88,6 +91,11 @@ impl Net {
             }
         }
         (arrivals, count)
+    }
+
+    /// When the last message on its way in this direction arrives, us.
+    pub fn drained_us(&self, from: usize, to: usize) -> u64 {
+        self.last_arrival_us.get(&(from, to)).copied().unwrap_or(0)
     }
 
     /// How long a client's message takes, us; `None`: it is lost.

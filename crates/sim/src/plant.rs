@@ -49,11 +49,13 @@ pub enum Plant {
     Overtake,
     /// Members upload what is in their logs, committed or not.
     UploadUncommitted,
+    /// A member acknowledges a renewal without telling any other.
+    RenewLocally,
 }
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::AcknowledgeBeforeSync,
         Self::LogWithoutSync,
         Self::SkipEntry,
@@ -77,6 +79,7 @@ impl Plant {
         Self::ForgetTokens,
         Self::Overtake,
         Self::UploadUncommitted,
+        Self::RenewLocally,
     ];
 
     /// Its name on the command line.
@@ -105,6 +108,7 @@ impl Plant {
             Self::Overtake => "overtake",
             Self::ForgetTokens => "forget-tokens",
             Self::UploadUncommitted => "upload-uncommitted",
+            Self::RenewLocally => "renew-locally",
         }
     }
 

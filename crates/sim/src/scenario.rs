@@ -63,6 +63,21 @@ pub const DISK_DELAY_US_MAX: u64 = 400_000;
 /// Kinds of requests, in the order of [`Scenario::request_weights`].
 pub const REQUEST_KINDS: usize = 10;
 
+/// How one member differs from the others.
+#[derive(Clone, Copy, Debug)]
+pub struct Quirks {
+    /// What each sync takes beyond the usual time, us.
+    pub sync_us: u64,
+    /// The round trip to any member with a faster line, us.
+    pub round_trip_us: u64,
+    /// Its ticks to an election.
+    pub election_ticks: usize,
+    /// Its commands of one entry at the most, bytes.
+    pub entry_bytes_max: usize,
+    /// Its log for followers that lag, bytes.
+    pub log_bytes_max: usize,
+}
+
 /// One seed's world.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -123,6 +138,8 @@ pub struct Scenario {
     pub checkpoint_bytes: u64,
     /// A stream's queue, bytes.
     pub watch_queue_bytes_max: usize,
+    /// One for each of the first members; empty: all are alike.
+    pub quirks: Vec<Quirks>,
 }
 
 impl Scenario {
@@ -197,7 +214,59 @@ impl Scenario {
             store_buffer_bytes: *random.pick(&[0, 512, 4 << 10]),
             checkpoint_bytes: *random.pick(&[1 << 10, 8 << 10, 64 << 10]),
             watch_queue_bytes_max: *random.pick(&[64, 1 << 10, 64 << 10]),
+            quirks: Vec::new(),
         }
+    }
+
+    /// Gives each member a disk, a line and flags of its own. Times range from microseconds to just under the election timeout.
+    pub fn slow_down(&mut self) {
+        let mut random = Random::new(self.seed ^ 0x736c_6f77_0000_0000);
+        self.members = *random.pick(&[3, 3, 5]);
+        (self.tick_ms, self.election_ticks) = (10, 10);
+        // The usual times have a long tail, which would carry the slow ones beyond the election timeout.
+        (self.net.delay_us, self.disk_us, self.apply_us) = (100, 50, 10);
+        self.timeout_us = 9 * self.election_us();
+
+        // In half of the seeds all members are alike, as in one kind of machine room.
+        let election_us = self.election_us();
+        let mut draw = |percent_max: u64| -> Vec<u64> {
+            let is_alike = random.coin();
+            let mut one = || {
+                if random.below(4) == 0 { random.below(1_000) } else { random.below(election_us * percent_max / 100) }
+            };
+            let first = one();
+            (0..self.members).map(|_| if is_alike { first } else { one() }).collect()
+        };
+        // A leader must hear a reply to its first heartbeat within an election timeout.
+        let (syncs_us, round_trips_us) = (draw(95), draw(80));
+
+        let quirks = syncs_us.into_iter().zip(round_trips_us).map(|(sync_us, round_trip_us)| Quirks {
+            sync_us,
+            round_trip_us,
+            election_ticks: *random.pick(&[10, 10, 10, 12]),
+            entry_bytes_max: *random.pick(&[300, 4 << 10, 64 << 10]),
+            log_bytes_max: *random.pick(&[4 << 10, 64 << 10]),
+        });
+        self.quirks = quirks.collect();
+    }
+
+    /// The disk, line and flags of a member.
+    pub fn quirks_of(&self, member: usize) -> Quirks {
+        let Self { election_ticks, entry_bytes_max, log_bytes_max, .. } = *self;
+        let usual = Quirks { sync_us: 0, round_trip_us: 0, election_ticks, entry_bytes_max, log_bytes_max };
+        self.quirks.get(member).copied().unwrap_or(usual)
+    }
+
+    /// The slowest sync and the slowest round trip together, us: one step of Raft.
+    pub fn step_us(&self) -> u64 {
+        let slowest = |of: fn(&Quirks) -> u64| self.quirks.iter().map(of).max().unwrap_or(0);
+        slowest(|quirks| quirks.sync_us) + slowest(|quirks| quirks.round_trip_us)
+    }
+
+    /// How long a write may take after a single fault, us: noticing it, an election that may fail once, a first commit, and a
+    /// client that has to try again.
+    pub fn progress_us_max(&self) -> u64 {
+        5 * self.election_us() + 8 * self.step_us() + self.timeout_us
     }
 
     /// Ticks to an election, as time, us.
@@ -208,7 +277,7 @@ impl Scenario {
     /// How long a healthy cluster may take to serve again, us: everybody's log is read, a vote may be split a few times,
     /// a snapshot may have to travel, and a client may wait once for its first try's end.
     pub fn recovery_us_max(&self) -> u64 {
-        20 * self.election_us() + 2 * self.timeout_us + 3 * DISK_DELAY_US_MAX + 1_000_000
+        20 * (self.election_us() + self.step_us()) + 2 * self.timeout_us + 3 * DISK_DELAY_US_MAX + 1_000_000
     }
 
     /// The shortest TTL a lease is granted, seconds: what the server demands.

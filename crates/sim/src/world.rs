@@ -19,6 +19,7 @@ mod locks;
 mod member;
 mod operator;
 mod record_repair;
+mod shocks;
 mod snapshots;
 mod watchers;
 
@@ -91,6 +92,8 @@ pub struct Options {
     pub integrity: bool,
     /// Whether the members upload a continuous backup.
     pub backup: bool,
+    /// Whether each member has a slow disk, a slow line and flags of its own, and must show progress under single lasting faults.
+    pub slow: bool,
 }
 
 /// What a run came to.
@@ -163,6 +166,10 @@ pub struct Counts {
     pub backup_gaps: u64,
     /// How long the slowest member took to serve after the faults, us.
     pub recovery_us: u64,
+    /// The same during a lasting fault.
+    pub shock_us: u64,
+    /// Renewals that were acknowledged without the log.
+    pub renewals: u64,
 }
 
 /// A machine: what stays when the process ends.
@@ -372,6 +379,9 @@ struct World {
     administrator: administrator::Administrator,
     locks: locks::Locks,
     backups: backup::Backups,
+    shocks: shocks::Shocks,
+    /// From when on a leader raises the feature level, us.
+    level_us: u64,
     quota: Quota,
     trace: Trace,
     counts: Counts,
@@ -397,6 +407,9 @@ struct World {
 /// Runs a seed from beginning to end.
 pub fn run(seed: u64, options: Options) -> Report {
     let mut scenario = Scenario::draw(seed);
+    if options.slow {
+        scenario.slow_down();
+    }
     if options.long {
         scenario.chaos_us *= 10;
     }
@@ -438,7 +451,8 @@ pub fn run_scenario(scenario: Scenario, options: Options) -> Report {
 impl World {
     fn new(scenario: Scenario, options: Options) -> Self {
         let mut random = Random::new(scenario.seed);
-        let net = Net::new(random.fork(), scenario.net);
+        let mut net = Net::new(random.fork(), scenario.net);
+        net.lines_us = scenario.quirks.iter().map(|quirks| quirks.round_trip_us / 2).collect();
         let (fault_random, mut client_random) = (random.fork(), random.fork());
         let machines = (0..scenario.members)
             .map(|member| {
@@ -460,6 +474,9 @@ impl World {
             administrator: administrator::Administrator::new(scenario.seed, scenario.keys),
             locks: locks::Locks::new(&scenario),
             backups: backup::Backups::new(scenario.seed),
+            shocks: if options.slow { shocks::Shocks::new(&scenario) } else { shocks::Shocks::default() },
+            // One seed in four begins like a cluster in the middle of an upgrade, with renewals in the log.
+            level_us: if scenario.seed % 4 == 3 { scenario.chaos_us / 2 } else { 0 },
             quota: if options.admin { limits::draw_quota(scenario.seed) } else { Quota { bytes: 0 } },
             scenario,
             options,

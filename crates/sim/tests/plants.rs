@@ -66,6 +66,11 @@ fn a_lease_that_ends_early_is_found() {
 }
 
 #[test]
+fn a_renewal_that_is_forgotten_is_found() {
+    found_within(Plant::RenewLocally, 30, &["lease"]);
+}
+
+#[test]
 fn leases_that_never_end_are_found() {
     found_within(Plant::ForgetLeases, 30, &["lease"]);
 }

@@ -132,6 +132,25 @@ fn single_threads_may_stand_still() {
     assert!(answered > 50_000 && leader_changes > 1_000, "{answered} {leader_changes}");
 }
 
+/// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all the same, while
+/// a member stays dead or hung.
+#[test]
+fn slow_clusters_make_progress() {
+    let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
+    for seed in 0..300 {
+        let locks = seed % 3 == 0;
+        let report = run(seed, Options { slow: true, locks, ..Options::default() });
+        green(&report, if locks { " --locks --slow" } else { " --slow" });
+        leases_expired += report.counts.leases_expired;
+        renewals += report.counts.renewals;
+        leader_changes += report.counts.leader_changes;
+    }
+    assert!(
+        leases_expired > 900 && renewals > 1_000 && leader_changes > 900,
+        "{leases_expired} {renewals} {leader_changes}"
+    );
+}
+
 /// Users and roles, a quota and downgrades bind the clients, while an administrator changes all of it.
 #[test]
 fn seeds_with_an_administrator_are_green() {
@@ -240,6 +259,8 @@ fn seeds_that_were_red_stay_green() {
     for seed in [100_878, 20_286, 20_921] {
         green(&run(seed, Options { busy: true, ..Options::default() }), " --busy");
     }
+    // Two members with slow disks ask for votes at the same moment, again and again: the one that grants a pre-vote waits.
+    green(&run(1328, Options { slow: true, ..Options::default() }), " --slow");
     // A member is removed while its store is full, and its alarm is still on its way: alarms of removed members count for nothing.
     let options = Options { admin: true, busy: true, members: true, ..Options::default() };
     green(&run(40_090, options), " --members --admin --busy");

@@ -5,6 +5,7 @@ use crate::auth::{Act, Changed};
 use crate::change::Change;
 use crate::downgrade;
 use crate::error::{DiskError, Error};
+use crate::feature_level::FeatureLevel;
 use crate::integrity::Verdict;
 use crate::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
 use crate::range::KeyRange;
@@ -16,7 +17,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, DigestReport, LeaseExpire, MemberPublish, V2Change, V2Expire};
+use quorate_proto::quoratepb::{Command, DigestReport, LeaseExpire, MemberPublish, V2Change, V2Expire, V2Shift};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -107,7 +108,6 @@ impl Applier<'_> {
             Some(Operation::LeaseRenew(request)) => {
                 let (ttl_s, renewals) = self.state.leases.renew(request.id)?;
                 self.note_lease(0x12, request.id);
-                self.core.counters.leases_renewed.fetch_add(1, Relaxed);
                 self.outcome.leases.push(LeaseChange::Renewed { id: request.id, renewals });
                 Ok(ReplyBody::Lease { id: request.id, ttl_s })
             }
@@ -136,7 +136,10 @@ impl Applier<'_> {
                 | Operation::AuthTokenKeySet(_)),
             ) => self.change_auth(change),
             // Such a change has an entry of its own; in a batch it is nobody's.
-            Some(Operation::MemberChange(_)) | None => Ok(ReplyBody::Done),
+            Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
+            None => Err(Error::UnknownCommand.into()),
+            Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
+            Some(Operation::V2Shift(shift)) => Ok(self.shift_v2(shift)),
             Some(Operation::V2Change(change)) => Ok(self.change_v2(change)),
             Some(Operation::V2Expire(expire)) => Ok(self.expire_v2(expire)),
             Some(Operation::DigestCheck(_)) => {
@@ -311,7 +314,39 @@ impl Applier<'_> {
         Ok(ReplyBody::Done)
     }
 
+    /// The level is no part of the digest, so that the tools of 0.2.0 can still verify a backup without newer commands.
+    fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
+        if level > FeatureLevel::NEWEST {
+            let path = format!("the feature level in entry {} of the log", self.index);
+            return Err(Failure::Disk(DiskError::Version { path, found: level.0, supported: FeatureLevel::NEWEST.0 }));
+        }
+
+        if level > self.state.feature_level {
+            self.state.feature_level = level;
+            self.core.feature_level.store(level.0, Relaxed);
+            self.outcome.feature_level = Some(level);
+            self.outcome.members_changed = true;
+        }
+        Ok(ReplyBody::Done)
+    }
+
+    /// Below level 3 the times in commands come from any member's clock, and the tree keeps none.
+    fn note_v2_time(&mut self, time_ns: i64) {
+        if self.state.feature_level >= FeatureLevel::V0_3 {
+            self.state.v2.time_ns = time_ns;
+            self.outcome.v2_time_ns = Some(time_ns);
+        }
+    }
+
+    fn shift_v2(&mut self, shift: &V2Shift) -> ReplyBody {
+        self.state.v2.shift(shift.by_ns);
+        self.note_v2_time(shift.time_ns);
+        self.state.digest(&[&[0x33][..], &shift.by_ns.to_be_bytes()].concat());
+        ReplyBody::Done
+    }
+
     fn change_v2(&mut self, change: &V2Change) -> ReplyBody {
+        self.note_v2_time(change.time_ns);
         let answer = self.state.v2.change(change, &self.core.v2_hub, &self.core.v2_stats);
         if answer.outcome.is_ok() {
             let mut bytes = vec![0x31];
@@ -326,6 +361,7 @@ impl Applier<'_> {
     /// command, in the log's order, has another deadline.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
+            self.note_v2_time(request.time_ns);
             let events = self.state.v2.expire(request.time_ns, &self.core.v2_hub, &self.core.v2_stats);
             for event in events {
                 let mut bytes = vec![0x32];
@@ -373,7 +409,10 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
+        // The leader has moved its clock already, so the deadlines must follow.
+        Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
+        | Operation::FeatureLevelSet(_)
         | Operation::Alarm(_)
         | Operation::MemberPublish(_)
         | Operation::ClusterVersionSet(_)

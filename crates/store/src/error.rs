@@ -63,6 +63,9 @@ pub enum Error {
     /// There is nothing to cancel.
     #[error("etcdserver: no inflight downgrade job")]
     NoInflightDowngrade,
+    /// The log holds the command without its operation: a leader of an older release dropped what it did not know.
+    #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
+    UnknownCommand,
 }
 
 /// What opening, reading or writing the member's own files can come to. The member stops; the text says which file,

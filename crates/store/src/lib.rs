@@ -18,6 +18,7 @@ pub mod downgrade;
 mod encode;
 pub mod error;
 pub mod export;
+pub mod feature_level;
 mod hash;
 pub mod home;
 mod integrity;

@@ -2,6 +2,7 @@
 
 use crate::answer::{DeleteAnswer, PutAnswer, TxnAnswer};
 use crate::error::Error;
+use crate::feature_level::FeatureLevel;
 use crate::operation_counts::OperationCounts;
 use crate::v2::Answer;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
@@ -13,8 +14,12 @@ pub struct Outcome {
     pub replies: Vec<(u64, Result<Reply, Error>)>,
     /// What happened to leases, in order.
     pub leases: Vec<LeaseChange>,
-    /// Whether members, their addresses or the cluster version changed.
+    /// Whether members, their addresses, the cluster version or the feature level changed.
     pub members_changed: bool,
+    /// The feature level, if the entry raised it.
+    pub feature_level: Option<FeatureLevel>,
+    /// The clock of the v2 tree, if the entry set it, ns since 1970.
+    pub v2_time_ns: Option<i64>,
     /// Whether alarms were raised or cleared.
     pub alarms_changed: bool,
     /// Of a round of digests that begins: its entry, and this member's digest as of there, which is to be reported.

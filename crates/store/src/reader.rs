@@ -13,6 +13,7 @@ use crate::backup::BackupView;
 use crate::compaction_hashes::HashKv;
 use crate::downgrade;
 use crate::error::Error;
+use crate::feature_level::FeatureLevel;
 use crate::hash;
 use crate::lease::Leases;
 use crate::range::KeyRange;
@@ -67,8 +68,6 @@ pub struct StoreStats {
     pub versions_compacted: u64,
     /// Leases granted since start.
     pub leases_granted: u64,
-    /// Renewals of leases since start.
-    pub leases_renewed: u64,
     /// Leases that ended since start.
     pub leases_revoked: u64,
     /// Those of them whose time ran out.
@@ -135,7 +134,6 @@ impl StoreReader {
             txns: counters.txns.load(Relaxed),
             ranges: counters.ranges.load(Relaxed),
             leases_granted: counters.leases_granted.load(Relaxed),
-            leases_renewed: counters.leases_renewed.load(Relaxed),
             leases_revoked: counters.leases_revoked.load(Relaxed),
             leases_expired: counters.leases_expired.load(Relaxed),
             digest: state.digest,
@@ -180,6 +178,11 @@ impl StoreReader {
     /// Raised alarms, as clients see them.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         upkeep::shown(self.core.state.read().alarm_members())
+    }
+
+    /// What every member understands. Takes no lock.
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
     /// The cluster version, for example "3.7.0"; empty before the first leader set it.

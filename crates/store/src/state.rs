@@ -7,6 +7,7 @@ use crate::backup::Backup;
 use crate::compaction_hashes::CompactionHashes;
 use crate::damage::Damage;
 use crate::error::{DiskError, Error};
+use crate::feature_level::FeatureLevel;
 use crate::integrity::Round;
 use crate::key_index::{KeyIndex, Version};
 use crate::lease::Leases;
@@ -26,7 +27,7 @@ use quorate_proto::shape::MVCCPB_KEYVALUE;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 /// Everything that commands change.
 pub(crate) struct State {
@@ -47,6 +48,7 @@ pub(crate) struct State {
     /// The continuous backup.
     pub(crate) backup: Backup,
     pub(crate) members: Membership,
+    pub(crate) feature_level: FeatureLevel,
     pub(crate) cluster_version: String,
     /// Empty: no downgrade is under way.
     pub(crate) downgrade_target: String,
@@ -65,6 +67,7 @@ pub(crate) struct Core {
     pub(crate) state: RwLock<State>,
     pub(crate) applied_index: AtomicU64,
     pub(crate) revision: AtomicI64,
+    pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
     /// A stored record was found broken: the member must not go on as if nothing were.
     pub(crate) corrupt: AtomicBool,
@@ -100,7 +103,6 @@ pub(crate) struct Counters {
     pub(crate) txns: AtomicU64,
     pub(crate) ranges: AtomicU64,
     pub(crate) leases_granted: AtomicU64,
-    pub(crate) leases_renewed: AtomicU64,
     pub(crate) leases_revoked: AtomicU64,
     pub(crate) leases_expired: AtomicU64,
     pub(crate) disk_bytes: AtomicU64,

@@ -13,6 +13,7 @@ use crate::damage::Damage;
 use crate::disk::Disk;
 use crate::error::{DiskError, Error};
 use crate::export::Moment;
+use crate::feature_level::FeatureLevel;
 pub use crate::home::BuiltSnapshot;
 use crate::home::{Home, Received, SnapshotSink};
 use crate::integrity::Round;
@@ -36,7 +37,7 @@ use quorate_proto::quoratepb::{Checkpoint, CommandBatch, ConfState, LeaseRecord}
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
 /// Commands applied under one hold of the lock, so that readers wait some 100 us at the most.
 const COMMANDS_PER_TURN: usize = 64;
@@ -75,6 +76,10 @@ pub struct Position {
     pub members: Membership,
     /// The applied index, if the store came from another member and nothing was applied since; else 0.
     pub received_index: u64,
+    /// What every member understands.
+    pub feature_level: FeatureLevel,
+    /// The clock of the v2 tree at its newest command, ns since 1970; `None`: it has none yet.
+    pub v2_time_ns: Option<i64>,
 }
 
 /// What becomes of a store whose segments are broken.
@@ -166,6 +171,7 @@ impl Store {
         let core = Arc::new(Core {
             applied_index: AtomicU64::new(state.applied_index),
             revision: AtomicI64::new(revision),
+            feature_level: AtomicU32::new(state.feature_level.0),
             auth_mark: AtomicU64::new(auth_mark(&state.auth)),
             auth: RwLock::new(state.auth.clone()),
             state: RwLock::new(state),
@@ -238,6 +244,8 @@ impl Store {
             leases: state.leases.records(),
             members: state.members.clone(),
             received_index: self.received_index_at(state.applied_index),
+            feature_level: state.feature_level,
+            v2_time_ns: (state.v2.time_ns != 0).then_some(state.v2.time_ns),
         }
     }
 
@@ -433,6 +441,7 @@ impl Store {
             let mut damage = self.core.damage.lock();
             let mut shared = self.core.state.write();
             self.core.set_auth(&state.auth);
+            self.core.feature_level.store(state.feature_level.0, Relaxed);
             *shared = state;
             *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
@@ -534,6 +543,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         times: Times::load(&checkpoint.time_marks),
         backup: Backup::load(checkpoint.backup.as_ref()),
         members: Membership::load(checkpoint),
+        feature_level: FeatureLevel(checkpoint.feature_level),
         cluster_version: checkpoint.cluster_version.clone(),
         downgrade_target: checkpoint.downgrade_target.clone(),
         auth: Arc::new(AuthView::load(checkpoint.auth.as_ref())),

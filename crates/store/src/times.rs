@@ -8,6 +8,9 @@ use quorate_proto::quoratepb::TimeMark;
 /// Marks at the most. At one a second that is five hours to the second, and days to the minute.
 const MARKS_MAX: usize = 20_000;
 
+/// The clocks of two leaders may differ by so much without having been set, s.
+const SKEW_S_MAX: i64 = 5;
+
 /// The marks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Times(Vec<TimeMark>);
@@ -23,8 +26,13 @@ impl Times {
         self.0.clone()
     }
 
-    /// The store is at this revision at this time. Says nothing new if nothing was changed, or if the clock was set back.
+    /// The store is at this revision at this time. Says nothing new if nothing was changed, or no second has passed.
     pub(crate) fn note(&mut self, revision: i64, unix_s: i64) {
+        // After the clocks were set back, marks that lie in the future would give old revisions for the coming times.
+        if self.0.last().is_some_and(|last| unix_s < last.unix_s.saturating_sub(SKEW_S_MAX)) {
+            self.0.retain(|mark| mark.unix_s < unix_s);
+        }
+
         if self.0.last().is_some_and(|last| revision <= last.revision || unix_s <= last.unix_s) {
             return;
         }
@@ -78,6 +86,15 @@ mod tests {
         assert_eq!((times.revision_at(109), times.revision_at(110), times.oldest_unix_s()), (0, 9, 110));
         times.compact(13);
         assert_eq!(times, Times::default());
+    }
+
+    #[test]
+    fn marks_go_on_after_the_clocks_were_set_back() {
+        let mut times = Times::default();
+        for (revision, unix_s) in [(2, 100), (5, 700), (6, 701), (9, 110), (12, 111)] {
+            times.note(revision, unix_s);
+        }
+        assert_eq!([100, 110, 111, 800].map(|unix_s| times.revision_at(unix_s)), [2, 9, 12, 12]);
     }
 
     #[test]

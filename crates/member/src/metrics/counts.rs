@@ -52,6 +52,8 @@ counted! {
     Counts {
         client_connections: Gauge, "quorate_client_connections",
             "Client connections that are open.";
+        leases_renewed: Counter, "etcd_debugging_lease_renewed_total",
+            "The number of renewed leases seen by the leader.";
         disk_free_bytes: Gauge, "quorate_disk_free_bytes",
             "Space on the disk of the data folder that the member may use; looked at every ten seconds.";
         client_received_bytes: Counter, "etcd_network_client_grpc_received_bytes_total",

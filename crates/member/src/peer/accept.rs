@@ -2,13 +2,16 @@
 
 use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
 use super::frame::{FrameError, FrameReader};
+use super::lane::Receiving;
 use super::link::{Incoming, Link};
 use super::questions::{Promotion, Questions};
+use super::release::{Release, TOO_OLD};
 use super::snapshot::Compared;
 use super::transport::{Task, Transport};
 use super::{
-    CLUSTER_HEADER, ETCD_CLUSTER_HEADER, FROM_HEADER, HEARD_HEADER, PROCESS_HEADER, PROTOCOL, REVERSE_PATH,
-    RUNS_DIGEST, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
+    CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER, HEARD_HEADER, LEVEL_HEADER,
+    PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
+    VERSION_HEADER, dial, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
@@ -22,6 +25,7 @@ use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
 use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_text::Moment;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -94,6 +98,8 @@ pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Orig
 /// With the headers that say who answers.
 fn presented(answer: Answer, transport: &Transport) -> Answer {
     let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
+    let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
+    let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
     with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
@@ -107,6 +113,7 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> A
         (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster_version())),
         (_, "/members" | "/version") => method_not_allowed(),
         (&Method::POST, STREAM_PATH) => upgrade(request, transport, origin, Purpose::Messages),
+        (&Method::POST, CONTROL_PATH) => upgrade(request, transport, origin, Purpose::Control),
         (&Method::POST, SNAPSHOT_PATH) => upgrade(request, transport, origin, Purpose::Snapshot),
         (&Method::POST, REVERSE_PATH) => upgrade(request, transport, origin, Purpose::Reverse),
         // A member of etcd's is told why it is not heard.
@@ -128,6 +135,8 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> A
 enum Purpose {
     /// The sender's messages.
     Messages,
+    /// Those of them that must not wait behind the log.
+    Control,
     /// One snapshot.
     Snapshot,
     /// Whatever this member wants of the sender.
@@ -158,15 +167,16 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         return text(StatusCode::PRECONDITION_FAILED, "a reverse connection needs a certificate\n");
     }
     let process = process_of(request.headers());
+    let receipts = release_of(request.headers()).receipts();
     let says = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
     let compared = match purpose {
-        Purpose::Messages | Purpose::Reverse => Compared::Nothing,
+        Purpose::Messages | Purpose::Control | Purpose::Reverse => Compared::Nothing,
         Purpose::Snapshot => Compared::as_both_can(says),
     };
     let upgraded = hyper::upgrade::on(&mut request);
     let transport_of_task = transport.clone();
     let runtime = match purpose {
-        Purpose::Messages | Purpose::Reverse => &config.runtime,
+        Purpose::Messages | Purpose::Control | Purpose::Reverse => &config.runtime,
         Purpose::Snapshot => &config.bulk_runtime,
     };
     let task = runtime.spawn(async move {
@@ -181,7 +191,13 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
                     Origin::Peer { .. } => Incoming::Direct,
                     Origin::Reverse { .. } => Incoming::Reverse,
                 };
-                receive_messages(stream, frames, &link, incoming, &transport_of_task).await;
+                let number = link.incoming_opened(incoming);
+                receive_messages(Receiving::new(stream, receipts), frames, &link, &transport_of_task).await;
+                link.incoming_lost(number);
+            }
+            Purpose::Control => {
+                let _open = link.control_opened();
+                receive_messages(Receiving::new(stream, receipts), frames, &link, &transport_of_task).await;
             }
             Purpose::Snapshot => snapshot::receive(stream, frames, &link, compared, transport_of_task.config()).await,
             Purpose::Reverse => link.offers().hold(stream, &parts.read_buf, || link.look()).await,
@@ -189,6 +205,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     });
     match purpose {
         Purpose::Messages => transport.replace_receiving(from, process, Task(task.abort_handle())),
+        Purpose::Control => transport.replace_controlling(from, Task(task.abort_handle())),
         Purpose::Reverse => transport.replace_offer(from, Task(task.abort_handle())),
         Purpose::Snapshot => {}
     }
@@ -210,6 +227,10 @@ fn refused(reason: &str) -> Answer {
 fn process_of(headers: &http::HeaderMap) -> u64 {
     let text = headers.get(PROCESS_HEADER).and_then(|value| value.to_str().ok());
     text.and_then(|text| u64::from_str_radix(text, 16).ok()).unwrap_or(0)
+}
+
+fn release_of(headers: &http::HeaderMap) -> Release {
+    Release::of(|name| headers.get(name).and_then(|value| value.to_str().ok()))
 }
 
 /// To a member that made a cluster of its own, or has the data of one.
@@ -235,6 +256,9 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
     }
+    if release_of(headers).level < transport.config().reader.feature_level() {
+        return Err(TOO_OLD);
+    }
     if transport.is_doubled(from, process_of(headers)) {
         return Err(DOUBLED);
     }
@@ -244,15 +268,8 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     Ok(from)
 }
 
-async fn receive_messages(
-    mut stream: Stream,
-    mut frames: FrameReader,
-    link: &Link,
-    incoming: Incoming,
-    transport: &Transport,
-) {
+async fn receive_messages(mut stream: Receiving, mut frames: FrameReader, link: &Link, transport: &Transport) {
     let from = link.peer();
-    let number = link.incoming_opened(incoming);
     match receive_until_end(&mut stream, &mut frames, from, transport, link).await {
         Ok(()) | Err(FrameError::Io(_)) => {}
         Err(error) => {
@@ -264,12 +281,10 @@ async fn receive_messages(
             );
         }
     }
-    drop(stream);
-    link.incoming_lost(number);
 }
 
 async fn receive_until_end(
-    stream: &mut Stream,
+    stream: &mut Receiving,
     frames: &mut FrameReader,
     from: u64,
     transport: &Transport,
@@ -279,9 +294,14 @@ async fn receive_until_end(
         let bytes = payload.len();
         link.counters().received_bytes.add(bytes as u64);
         let message = wire::peer_message(payload)?;
-        if let Some(peer_message::Kind::Probe(probe)) = message.kind {
-            link.probed(probe);
-            continue;
+        match message.kind {
+            Some(peer_message::Kind::Probe(probe)) => {
+                link.probed(probe);
+                continue;
+            }
+            // An empty message only asks for a receipt. It must not pass for a word of the peer's node.
+            None => continue,
+            Some(_) => {}
         }
         if wire::is_append(&message) {
             transport.config().metrics.appends_received.count(bytes);

@@ -1,5 +1,6 @@
 //! The settings and shared parts that connections between members need.
 
+use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
 use crate::membership::Removal;
 use crate::metrics::Metrics;
@@ -41,4 +42,6 @@ pub struct PeerConfig {
     pub bulk_runtime: Handle,
     /// Where it is posted that others know this member as removed.
     pub removal: Arc<Removal>,
+    /// The clocks that members compare.
+    pub cluster_clock: Arc<ClusterClock>,
 }

@@ -1,10 +1,13 @@
 //! Connecting to a peer: TCP, the upgrade request, the socket's settings.
 
-use super::{CLUSTER_HEADER, FROM_HEADER, PROCESS_HEADER, PROTOCOL, TO_HEADER, URLS_HEADER};
+use super::{
+    CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, TO_HEADER, URLS_HEADER, VERSION_HEADER,
+};
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
 use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer, handshake_text};
+use quorate_store::feature_level::FeatureLevel;
 use quorate_text::urls::Address;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -208,13 +211,15 @@ pub(super) async fn upgrade(
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
-         {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n\
+         {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
          {more}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
         route.process,
         route.own_urls.all.lock(),
+        quorate_net::version::QUORATE,
+        FeatureLevel::NEWEST.0,
     );
     let answer = async {
         stream.write_all(request.as_bytes()).await?;

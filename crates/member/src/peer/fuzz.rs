@@ -12,6 +12,8 @@ use quorate_proto::quoratepb::{
     PeerProbe, RaftMessage, RecordName, RecordsReply, RecordsRequest, RepairRequest, SnapshotMeta, command::Operation,
     peer_message::Kind,
 };
+use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseDeadline, LeaseUpdate, LeaseUpdateAck};
+use quorate_proto::quoratepb::{LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests};
 use quorate_proto::shape::QUORATEPB_PEERMESSAGE;
 use quorate_store::shape::{Malformed, NoMessage, TXN_LEVELS_MAX};
 
@@ -45,9 +47,31 @@ fn messages() -> Vec<PeerMessage> {
             snapshot: Some(SnapshotMeta { index: 9, term: 2, conf_state: Some(conf_state) }),
             ..RaftMessage::default()
         }),
-        Kind::Forward(Forward { incarnation: 1, sequence: 2, commands, term: 3 }),
+        Kind::Forward(Forward { incarnation: 1, sequence: 2, commands, term: 3, process: 4 }),
         Kind::ForwardRejected(ForwardRejected { sequence: 2, leader: 3, ids: vec![1, 2, 3], incarnation: 1 }),
-        Kind::Probe(PeerProbe { sent_microseconds: 1 << 40, is_answer: true, unix_microseconds: -1 }),
+        Kind::Probe(PeerProbe {
+            sent_microseconds: 1 << 40,
+            is_answer: true,
+            unix_microseconds: -1,
+            ..PeerProbe::default()
+        }),
+        Kind::LeaseUpdate(LeaseUpdate {
+            through: 2,
+            deadlines: vec![LeaseDeadline { id: -7, renewals: 1, remaining_ms: 9_000 }],
+            ..LeaseUpdate::default()
+        }),
+        Kind::LeaseUpdateAck(LeaseUpdateAck { term: 3, received: 2, gap: true, ..LeaseUpdateAck::default() }),
+        Kind::LeaseRequests(LeaseRequests {
+            process: 4,
+            requests: vec![LeaseRequest { ticket: 1, id: -7, renews: true }],
+        }),
+        Kind::LeaseReplies(LeaseReplies { process: 4, replies: vec![LeaseReply { ticket: 1, remaining_ms: Some(0) }] }),
+        Kind::DeadlinesRequest(DeadlinesRequest { term: 3, first_id: i64::MIN }),
+        Kind::DeadlinesReply(DeadlinesReply {
+            deadlines: vec![LeaseDeadline { id: -7, renewals: 1, remaining_ms: 9_000 }],
+            next_id: Some(0),
+            ..DeadlinesReply::default()
+        }),
         Kind::ForwardRefused(ForwardRefused { id: 7, incarnation: 1, reason: 1 }),
         Kind::RepairRequest(RepairRequest { index: 300 }),
         Kind::RecordsRequest(RecordsRequest {

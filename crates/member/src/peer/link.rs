@@ -1,44 +1,37 @@
-//! The connection to one peer: a bounded queue, and a task that keeps a connection open and empties the queue into it.
+//! The way to one peer: a task that keeps two connections open, one for the log and one for everything small.
 //!
-//! What the node's turn left in the queue is written at its end as far as the socket takes it at once; the task writes the
-//! rest. The invariants: bytes leave in the order of the queue, by one writer at a time (`is_task_writing`, and the
-//! lock). The queue never grows beyond its bounds. When it is full, the oldest raft messages go: raft repeats what
-//! matters. Forwarded commands that never left come back to the node as rejected, so that it may send them elsewhere at
-//! once; what a broken connection may have delivered never does.
+//! Heartbeats, votes, reads and renewals take the control lane, so that they do not wait behind entries on a slow line. Without it
+//! they take the main lane. When a queue is full, the oldest messages that their senders repeat go. Forwarded commands that never left
+//! come back to the node as rejected, so that it may send them elsewhere at once; what a broken connection may have delivered never
+//! does.
 
-use super::STREAM_PATH;
 use super::clock::{self, ClockWatch, Reading, Word};
+use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded, connect, dial, upgrade};
+use super::lane::{Lane, Receipts};
 use super::offers::{DIRECT_PATIENCE, Offers};
-use super::queue::{Queue, Queued, QueuedKind};
+use super::queue::{Queued, QueuedKind};
+use super::release::{Release, TOO_OLD};
 use super::reminder::Reminder;
-use super::writer::{Writer, write_joined};
+use super::{CONTROL_PATH, STREAM_PATH};
+use crate::cluster_clock::{ClusterClock, SteadyReading};
 use crate::mailbox::Mailbox;
-use crate::membership::{DOUBLED, Removal};
+use crate::membership::DOUBLED;
 use crate::metrics::PeerCounters;
 use crate::shutdown::die;
 use parking_lot::Mutex;
-use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_node::addresses::Addresses;
 use quorate_node::api::Input;
+use quorate_node::wire;
 use quorate_proto::quoratepb::{PeerMessage, PeerProbe, peer_message};
 use quorate_text::{duration_text, urls::Address};
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-/// Messages that wait for one peer at the most.
-const QUEUE_FRAMES_MAX: usize = 8_192;
-/// Bytes that wait for one peer at the most, unless one message alone is longer.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// What waits is written by the node's thread up to this length: copying more would take it too long.
-const DIRECT_BYTES_MAX: usize = 64 << 10;
 /// Pause between attempts, at first: a process that dies closes its connections a moment before its listener.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// Pause between attempts, at the most.
@@ -60,11 +53,6 @@ const DROPS_TOLD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct State {
-    queue: Queue,
-    /// The connection while it is open; none for an encrypted one, which only the task writes to.
-    stream: Option<Arc<TcpStream>>,
-    /// The task has taken messages out of the queue and not written them all.
-    is_task_writing: bool,
     addresses: Addresses<Address>,
     /// Attempts to connect that failed.
     failures: usize,
@@ -72,6 +60,8 @@ struct State {
     was_connected: bool,
     /// Since when the connection to the peer stands; `None`: it does not.
     active_since: Option<Instant>,
+    /// What the peer said of itself on that connection.
+    release: Option<Release>,
     /// When a probe or its answer came last, or a connection.
     heard: Option<Instant>,
     /// What the peer's clock showed last.
@@ -96,6 +86,8 @@ pub(super) struct Ways {
     /// The one over which this member sends.
     is_connected: bool,
     incoming: Incoming,
+    /// The peer's control connections that are read here.
+    controls: usize,
     /// Counts the connections over which the peer's messages came.
     number: u64,
 }
@@ -113,7 +105,9 @@ pub struct Link {
     mailbox: Arc<Mailbox>,
     counters: Arc<PeerCounters>,
     state: Mutex<State>,
-    queued: Notify,
+    main: Lane,
+    control: Lane,
+    cluster_clock: Arc<ClusterClock>,
     probe: Notify,
     ways: watch::Sender<Ways>,
     /// Connections that the peer opened for this member.
@@ -126,14 +120,22 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(peer: u64, addresses: Vec<Address>, mailbox: Arc<Mailbox>, counters: Arc<PeerCounters>) -> Self {
+    pub fn new(
+        peer: u64,
+        addresses: Vec<Address>,
+        mailbox: Arc<Mailbox>,
+        counters: Arc<PeerCounters>,
+        cluster_clock: Arc<ClusterClock>,
+    ) -> Self {
         let state = State { addresses: Addresses::new(addresses), ..State::default() };
         Self {
             peer,
             mailbox,
+            main: Lane::new(counters.clone()),
+            control: Lane::new(counters.clone()),
+            cluster_clock,
             counters,
             state: Mutex::new(state),
-            queued: Notify::new(),
             probe: Notify::new(),
             ways: watch::Sender::default(),
             offers: Offers::default(),
@@ -167,8 +169,8 @@ impl Link {
     pub fn send(&self, message: &PeerMessage) -> usize {
         let queued = Queued::new(message);
         let bytes = queued.framed.len();
-        let result = self.state.lock().queue.push(queued, QUEUE_FRAMES_MAX, QUEUE_BYTES_MAX);
-        match result {
+        let lane = if !wire::is_bulk(message) && self.control.is_open() { &self.control } else { &self.main };
+        match lane.push(queued) {
             Ok(0) => {}
             Ok(dropped) => {
                 self.counters.sent_failures.add(dropped);
@@ -184,24 +186,10 @@ impl Link {
         bytes
     }
 
-    /// Writes what waits, as far as the socket takes it at once, and leaves the rest to the task. Never waits.
+    /// Lets go what was queued. Never waits.
     pub fn flush(&self) {
-        let mut state = self.state.lock();
-        if state.queue.frames.is_empty() || state.is_task_writing {
-            // A task that writes looks again before it stops.
-            return;
-        }
-        if let Some(stream) = &state.stream
-            && state.queue.bytes <= DIRECT_BYTES_MAX
-            // An error shows again to the task, which knows what to do about it.
-            && let Ok(written) = stream.try_write(&state.queue.joined())
-        {
-            state.queue.advance(written);
-            self.counters.sent_bytes.add(written as u64);
-        }
-        if !state.queue.frames.is_empty() {
-            self.queued.notify_one();
-        }
+        self.main.flush();
+        self.control.flush();
     }
 
     /// Sends probes, whose answers tell how long the way takes. Runs until it is dropped.
@@ -224,13 +212,23 @@ impl Link {
     pub fn probed(&self, probe: PeerProbe) {
         self.state.lock().heard = Some(Instant::now());
         if !probe.is_answer {
-            self.send_probe(PeerProbe { is_answer: true, unix_microseconds: clock::now_microseconds(), ..probe });
+            let steady = self.cluster_clock.steady_reading(Instant::now());
+            self.send_probe(PeerProbe {
+                is_answer: true,
+                unix_microseconds: clock::now_microseconds(),
+                steady_origin_microseconds: steady.origin_ns / 1_000,
+                steady_age_microseconds: u64::try_from(steady.age.as_micros()).unwrap_or(u64::MAX),
+                ..probe
+            });
         } else if let Some(took) = self.begun.elapsed().checked_sub(Duration::from_micros(probe.sent_microseconds)) {
             self.counters.round_trip_seconds.observe(took.as_secs_f64());
             self.counters.round_trips.lock().observe(took);
             if probe.unix_microseconds != 0 {
                 self.compare_clocks(probe.unix_microseconds, took);
             }
+            let origin_ns = probe.steady_origin_microseconds.saturating_mul(1_000);
+            let age = Duration::from_micros(probe.steady_age_microseconds);
+            self.cluster_clock.follow_steady(Instant::now(), SteadyReading { origin_ns, age });
         }
     }
 
@@ -272,6 +270,11 @@ impl Link {
     /// Since when the connection to the peer stands; `None`: it does not.
     pub fn active_since(&self) -> Option<Instant> {
         self.state.lock().active_since
+    }
+
+    /// The peer's release; `None`: it is not connected.
+    pub fn release(&self) -> Option<Release> {
+        self.state.lock().release.clone()
     }
 
     /// What the peer's wall clock shows, ns since 1970; `None`: it did not say, or is not connected.
@@ -326,9 +329,20 @@ impl Link {
         self.look();
     }
 
-    /// Whether the peer is surely there, even if nobody listens at its address.
+    /// The peer's control connection is read here until the result is dropped.
+    pub(super) fn control_opened(&self) -> impl Drop + use<'_> {
+        self.ways.send_modify(|ways| ways.controls += 1);
+        scopeguard::guard((), |()| {
+            self.ways.send_modify(|ways| ways.controls -= 1);
+            self.look();
+        })
+    }
+
+    /// Whether the peer is surely there, even if nobody listens at its address. Both of its connections must have ended before it
+    /// counts as gone: a last heartbeat on the other would make it the leader again.
     fn is_heard(&self) -> bool {
-        self.ways.borrow().incoming != Incoming::Nowhere && self.was_heard_lately()
+        let Ways { incoming, controls, .. } = *self.ways.borrow();
+        (incoming != Incoming::Nowhere || controls > 0) && self.was_heard_lately()
     }
 
     /// Tells the node, once per disappearance, that nobody listens at the peer's address any more.
@@ -343,38 +357,19 @@ impl Link {
     }
 
     /// Keeps a connection open. Runs until it is aborted.
-    pub async fn run(self: Arc<Self>, route: Route, dialer: Arc<TlsDialer>, removal: Arc<Removal>) {
+    pub async fn run(self: Arc<Self>, route: Route, config: Arc<PeerConfig>) {
         let mut backoff = BACKOFF_MIN;
         let mut last_rejection = String::new();
         let mut doubled_since = None;
         let mut unreachable = Reminder::new(UNREACHABLE_PATIENCE, UNREACHABLE_INTERVAL);
         loop {
-            let error = match self.dial(STREAM_PATH, "", &route, &dialer).await {
-                Ok(Upgraded { stream, .. }) => {
+            let error = match self.dial_main(&route, &config).await {
+                Ok((stream, release)) => {
                     backoff = BACKOFF_MIN;
                     last_rejection.clear();
                     doubled_since = None;
                     unreachable.reset();
-                    {
-                        let mut state = self.state.lock();
-                        state.was_connected = true;
-                        state.active_since = Some(Instant::now());
-                    }
-                    // etcd's words, here and where it is lost: scripts wait for them, and alerts are made of them.
-                    let peer = format!("{:x}", self.peer);
-                    tracing::info!("peer-id" = peer, "peer became active");
-                    tracing::info!("remote-peer-id" = peer, "established TCP streaming connection with remote peer");
-                    self.counters.active.set(1);
-                    self.ways.send_modify(|ways| ways.is_connected = true);
-                    tokio::select! {
-                        () = self.pump(stream) => {}
-                        () = self.measure() => unreachable!("it has no end"),
-                    }
-                    self.ways.send_modify(|ways| ways.is_connected = false);
-                    self.state.lock().active_since = None;
-                    self.counters.active.set(0);
-                    self.counters.disconnections.increment();
-                    self.mailbox.post(Input::PeerLost { peer: self.peer, refused: false });
+                    self.serve(stream, release, &route, &config.dialer).await;
                     continue;
                 }
                 Err(error) => error,
@@ -385,7 +380,7 @@ impl Link {
             }
             match error {
                 DialError::Refused => self.tell_gone(),
-                DialError::Removed => removal.post(),
+                DialError::Removed => config.removal.post(self.peer),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(
@@ -418,8 +413,7 @@ impl Link {
             }
             self.state.lock().failures += 1;
             // Without a connection messages only get older: raft repeats its own, and commands may find another way.
-            let unsent = self.state.lock().queue.take();
-            self.give_back(unsent);
+            self.give_back(self.main.take_unsent());
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
                 () = self.probe.notified() => {}
@@ -479,99 +473,91 @@ impl Link {
         }
     }
 
-    /// Empties the queue into the connection until it breaks.
-    async fn pump(&self, stream: Stream) {
-        let error = match stream {
-            Stream::Plain(Socket::Tcp(stream)) => {
-                let stream = Arc::new(stream);
-                self.open(Some(stream.clone()));
-                self.write_until_lost(stream.peek(&mut [0]), Writer::Tcp(&stream)).await
-            }
-            Stream::Plain(Socket::Unix(_)) | Stream::Tls(_) => {
-                self.open(None);
-                let (mut from, to) = tokio::io::split(stream);
-                self.write_until_lost(from.read(&mut [0]), Writer::Half(to)).await
-            }
-        };
+    /// Connects the main lane, unless the peer is too old for its cluster.
+    async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
+        let Upgraded { stream, head, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
+        let release = Release::of_head(&head);
+        if release.level < config.reader.feature_level() {
+            let status = format!("the peer runs Quorate {}", release.version);
+            return Err(DialError::Rejected { status, body: TOO_OLD.to_owned() });
+        }
+        Ok((stream, release))
+    }
+
+    /// Uses a connection of the main lane until it breaks.
+    async fn serve(&self, stream: Stream, release: Release, route: &Route, dialer: &TlsDialer) {
+        let receipts = release.receipts();
         {
             let mut state = self.state.lock();
-            state.stream = None;
-            state.is_task_writing = false;
-            state.queue.forget_remainder();
+            (state.was_connected, state.active_since, state.release) = (true, Some(Instant::now()), Some(release));
         }
-        let (peer, error) = (format!("{:x}", self.peer), error.to_string());
+        // etcd's words, here and where it is lost: scripts wait for them, and alerts are made of them.
+        let peer = format!("{:x}", self.peer);
+        tracing::info!("peer-id" = peer, "peer became active");
+        tracing::info!("remote-peer-id" = peer, "established TCP streaming connection with remote peer");
+        self.counters.active.set(1);
+        self.ways.send_modify(|ways| ways.is_connected = true);
+
+        let (error, unsent) = tokio::select! {
+            lost = self.main.pump(stream, receipts) => lost,
+            () = self.keep_control(route, dialer), if receipts == Receipts::Yes => unreachable!("it has no end"),
+            () = self.look_for_refusal() => unreachable!("it has no end"),
+            () = self.measure() => unreachable!("it has no end"),
+        };
+        self.give_back(unsent);
+
+        let error = error.to_string();
         tracing::warn!("peer-id" = peer, error, "peer became inactive (message send to peer failed)");
         tracing::warn!("remote-peer-id" = peer, error, "lost TCP streaming connection with remote peer");
+        self.ways.send_modify(|ways| ways.is_connected = false);
+        {
+            let mut state = self.state.lock();
+            (state.active_since, state.release) = (None, None);
+        }
+        self.counters.active.set(0);
+        self.counters.disconnections.increment();
+        self.mailbox.post(Input::PeerLost { peer: self.peer, refused: false });
     }
 
-    fn open(&self, stream: Option<Arc<TcpStream>>) {
-        let mut state = self.state.lock();
-        state.stream = stream;
-        state.is_task_writing = false;
-    }
-
-    /// `heard` returns when anything arrives on the connection, its end included.
-    async fn write_until_lost(&self, heard: impl Future<Output = io::Result<usize>>, mut to: Writer<'_>) -> io::Error {
-        let mut heard = pin!(heard);
-        // What came while there was no connection.
-        self.queued.notify_one();
+    /// Keeps the control lane connected. Runs until it is dropped.
+    async fn keep_control(&self, route: &Route, dialer: &TlsDialer) {
         loop {
-            tokio::select! {
-                () = self.queued.notified() => {
-                    if let Err(error) = self.write_queued(&mut to).await {
-                        return error;
-                    }
-                }
-                // The other side never says anything here: whatever comes is the end.
-                heard = &mut heard => return heard.err().unwrap_or(io::ErrorKind::UnexpectedEof.into()),
-                // Looking takes time where packets vanish, and a peer that is heard is there.
-                () = self.probe.notified() => {
-                    if !self.is_heard()
-                        && let Err(DialError::Refused) = connect(&self.addresses()).await {
-                        self.tell_gone();
-                    }
-                }
-            }
+            // Its messages are repeated by their senders, and old ones would only confuse.
+            drop(self.control.take_unsent());
+            let error = match self.dial(CONTROL_PATH, "", route, dialer).await {
+                Ok(Upgraded { stream, .. }) => self.control.pump(stream, Receipts::Yes).await.0.to_string(),
+                Err(error) => error.to_string(),
+            };
+            tracing::debug!("remote-peer-id" = format!("{:x}", self.peer), error, "no control connection to a peer");
+            sleep(BACKOFF_MAX).await;
         }
     }
 
-    /// Writes until the queue is empty.
-    async fn write_queued(&self, to: &mut Writer<'_>) -> io::Result<()> {
+    /// Whenever the peer's own connection has ended, sees whether its process is gone. Runs until it is dropped.
+    async fn look_for_refusal(&self) {
         loop {
-            let mut frames = {
-                let mut state = self.state.lock();
-                state.is_task_writing = !state.queue.frames.is_empty();
-                state.queue.take()
-            };
-            if frames.is_empty() {
-                return Ok(());
+            self.probe.notified().await;
+            // Looking takes time where packets vanish, and a peer that is heard is there.
+            if !self.is_heard()
+                && let Err(DialError::Refused) = connect(&self.addresses()).await
+            {
+                self.tell_gone();
             }
-            let bytes: usize = frames.iter().map(|queued| queued.framed.len()).sum();
-            if let Err(error) = write_joined(to, &mut frames).await {
-                self.give_back(frames);
-                return Err(error);
-            }
-            self.counters.sent_bytes.add(bytes as u64);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::lane::QUEUE_FRAMES_MAX;
     use super::*;
     use crate::logging::{LogFormat, tests::lines};
     use quorate_proto::quoratepb::RaftMessage;
 
-    async fn connected() -> (TcpStream, TcpStream) {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listen");
-        let to = TcpStream::connect(listener.local_addr().expect("address")).await.expect("connect");
-        (to, listener.accept().await.expect("accept").0)
-    }
-
     /// Alerts look for these words. In a cluster, a stalled connection may end before its queue is full, so none runs here.
     #[test]
     fn a_full_queue_is_logged_in_etcds_words() {
-        let link = Link::new(0xab, Vec::new(), Arc::new(Mailbox::default()), Arc::default());
+        let link = Link::new(0xab, Vec::new(), Arc::new(Mailbox::default()), Arc::default(), Arc::default());
         let message = PeerMessage { kind: Some(peer_message::Kind::Raft(RaftMessage::default())) };
         let logged = lines(LogFormat::Json, || {
             for _ in 0..=QUEUE_FRAMES_MAX {
@@ -583,37 +569,5 @@ mod tests {
         assert_eq!(line["msg"], "dropped internal Raft message since sending buffer is full (overloaded network)");
         assert_eq!(line["level"], "warn");
         assert_eq!(line["remote-peer-id"], "ab");
-    }
-
-    #[test]
-    fn what_the_socket_does_not_take_at_once_follows_in_order() {
-        const FRAMES: u64 = 20_000;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("runtime");
-        runtime.block_on(async {
-            let (to, mut from) = connected().await;
-            let counters = Arc::default();
-            let link = Arc::new(Link::new(2, Vec::new(), Arc::new(Mailbox::default()), counters));
-            let pumping = tokio::spawn({
-                let link = link.clone();
-                async move { link.pump(Stream::Plain(Socket::Tcp(to))).await }
-            });
-            let sending = std::thread::spawn({
-                let link = link.clone();
-                move || {
-                    for number in 0..FRAMES {
-                        let queued = Queued { framed: number.to_be_bytes().to_vec().into(), kind: QueuedKind::Answer };
-                        assert!(link.state.lock().queue.push(queued, usize::MAX, usize::MAX).is_ok());
-                        link.flush();
-                    }
-                }
-            });
-            for number in 0..FRAMES {
-                assert_eq!(from.read_u64().await.expect("read"), number);
-            }
-            sending.join().expect("sender");
-            drop(from);
-            pumping.await.expect("the end of the connection is seen");
-            assert!(link.state.lock().stream.is_none());
-        });
     }
 }

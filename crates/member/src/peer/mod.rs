@@ -1,4 +1,4 @@
-//! How members talk: one connection to each peer for messages, one more for a snapshot, and a little HTTP for tools.
+//! How members talk: two connections to each peer for messages, one more for a snapshot, and a little HTTP for tools.
 //!
 //! Messages may get lost (consensus repeats them), but never arrive changed, from a stranger, or from another cluster.
 
@@ -11,10 +11,12 @@ mod fetch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
+mod lane;
 mod link;
 mod offers;
 mod questions;
 mod queue;
+mod release;
 mod reminder;
 mod reverse;
 mod snapshot;
@@ -29,12 +31,15 @@ pub use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
 pub use fetch::{Fetched, ask, fetch};
 pub use questions::Promotion;
+pub use release::Release;
 pub use transport::Transport;
 
 /// What a connection for messages upgrades to.
 pub const PROTOCOL: &str = "quorate-peer/1";
 /// Path of the connection for messages.
 pub const STREAM_PATH: &str = "/quorate/stream";
+/// Path of a second one, for messages that must not wait behind the log.
+pub const CONTROL_PATH: &str = "/quorate/control";
 /// Path of the connection for a snapshot.
 pub const SNAPSHOT_PATH: &str = "/quorate/snapshot";
 /// Path of a connection that the asked member is to use as if it had opened it.
@@ -60,8 +65,12 @@ pub const SEGMENTS_HEADER: &str = "x-known-segments";
 pub const RUNS_DIGEST: &str = "blake3";
 /// Header of answers, as etcd has it: the cluster, in hex.
 pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
-/// Header of answers: the release of Quorate that answers. Without it somebody else does.
+/// Header: the release of Quorate that asks or answers. An answer without it is not from Quorate.
 pub const VERSION_HEADER: &str = "x-quorate-version";
+/// Header: the highest feature level that this release understands.
+pub const LEVEL_HEADER: &str = "x-quorate-level";
+/// Header of answers: the cluster's feature level.
+pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 
 impl Transport {
     /// A transport that knows no peer yet.

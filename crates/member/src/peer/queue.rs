@@ -16,7 +16,7 @@ pub(super) struct Queued {
 
 /// What becomes of a message that cannot be sent.
 pub(super) enum QueuedKind {
-    /// Repeated by raft.
+    /// Repeated by raft, or by the replication of leases.
     Raft,
     /// Commands; this is what the node is told if they never leave.
     Forward(ForwardRejected),
@@ -29,7 +29,15 @@ pub(super) enum QueuedKind {
 impl Queued {
     pub(super) fn new(message: &PeerMessage) -> Self {
         let kind = match &message.kind {
-            Some(peer_message::Kind::Raft(_)) => QueuedKind::Raft,
+            Some(
+                peer_message::Kind::Raft(_)
+                | peer_message::Kind::LeaseRequests(_)
+                | peer_message::Kind::LeaseReplies(_)
+                | peer_message::Kind::LeaseUpdate(_)
+                | peer_message::Kind::LeaseUpdateAck(_)
+                | peer_message::Kind::DeadlinesRequest(_)
+                | peer_message::Kind::DeadlinesReply(_),
+            ) => QueuedKind::Raft,
             Some(peer_message::Kind::Forward(forward)) => QueuedKind::Forward(ForwardRejected {
                 sequence: forward.sequence,
                 leader: 0,

@@ -104,6 +104,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
         runtime: tokio::runtime::Handle::current(),
         bulk_runtime: tokio::runtime::Handle::current(),
         removal: Arc::default(),
+        cluster_clock: Arc::default(),
     });
     let serving = tokio::spawn(serve(listener, transport.clone(), promotion()));
     Peer { id, url, mailbox, transport, serving }
@@ -281,7 +282,7 @@ fn clocks_of_peers_are_compared() {
         let ahead_seconds = || link.counters().clock_ahead_microseconds.get() as f64 / 1e6;
         wait_until_measured(&link).await;
         assert!(ahead_seconds().abs() < 1.0, "one clock is {} s ahead of itself", ahead_seconds());
-        link.probed(PeerProbe { sent_microseconds: 0, is_answer: true, unix_microseconds: 1 });
+        link.probed(PeerProbe { sent_microseconds: 0, is_answer: true, unix_microseconds: 1, ..PeerProbe::default() });
         assert!(ahead_seconds() < -1e9, "a clock of 1970 is {} s ahead", ahead_seconds());
     });
 }
@@ -315,7 +316,7 @@ fn commands_that_never_left_come_back() {
         let gone = |input| matches!(input, Input::PeerLost { peer: 2, refused: true }).then_some(());
         assert_eq!(collect(&one.mailbox, 1, gone).await.len(), 1);
         let commands = [7, 8].map(|id| Command { id, operation: None, caller: None }).to_vec();
-        let forward = Forward { incarnation: 3, sequence: 4, commands, term: 5 };
+        let forward = Forward { incarnation: 3, sequence: 4, commands, term: 5, process: 6 };
         one.say(2, &PeerMessage { kind: Some(peer_message::Kind::Forward(forward)) });
         let rejected = |input| match input {
             Input::Peer { from: 2, message: PeerMessage { kind: Some(peer_message::Kind::ForwardRejected(back)) } } => {

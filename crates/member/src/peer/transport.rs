@@ -4,6 +4,7 @@ use super::config::PeerConfig;
 use super::dial::{OwnUrls, Route};
 use super::fetch::{Fetched, fetch_reversed};
 use super::link::Link;
+use super::release::Release;
 use super::reminder::Reminder;
 use super::snapshot;
 use futures::future::BoxFuture;
@@ -36,6 +37,8 @@ struct Peer {
     holding: Option<Task>,
     /// What reads the peer's connection to us; a newer connection replaces it.
     receiving: Option<Receiving>,
+    /// The same for its control connection.
+    controlling: Option<Task>,
 }
 
 struct Receiving {
@@ -60,7 +63,7 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 type Offering = fn(Transport, Arc<Link>) -> BoxFuture<'static, ()>;
 
 struct Inner {
-    config: PeerConfig,
+    config: Arc<PeerConfig>,
     offering: Offering,
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
@@ -90,7 +93,7 @@ impl Transport {
         let own_urls = OwnUrls::new(config.given_urls.clone());
         Self {
             inner: Arc::new(Inner {
-                config,
+                config: Arc::new(config),
                 offering,
                 peers: Mutex::default(),
                 own_urls,
@@ -134,8 +137,11 @@ impl Transport {
             }
             stays
         });
+        let level = config.reader.feature_level();
         for (id, addresses) in wanted {
-            match by_id.get(&id) {
+            // A peer that went back to an older release just as the level rose loses its connections, and gets no new ones.
+            let is_fit = |peer: &&Peer| peer.link.release().is_none_or(|release| release.level >= level);
+            match by_id.get(&id).filter(is_fit) {
                 Some(peer) => peer.link.set_addresses(addresses),
                 None => {
                     by_id.insert(id, self.open(id, addresses));
@@ -147,11 +153,17 @@ impl Transport {
     fn open(&self, id: u64, addresses: Vec<Address>) -> Peer {
         let config = &self.inner.config;
         tracing::info!("remote-peer-id" = format!("{id:x}"), "added remote peer");
-        let link = Arc::new(Link::new(id, addresses, config.mailbox.clone(), config.metrics.peer(id)));
-        let running = link.clone().run(self.route(id), config.dialer.clone(), config.removal.clone());
+        let link = Arc::new(Link::new(
+            id,
+            addresses,
+            config.mailbox.clone(),
+            config.metrics.peer(id),
+            config.cluster_clock.clone(),
+        ));
+        let running = link.clone().run(self.route(id), config.clone());
         let _sending = Task(config.runtime.spawn(running).abort_handle());
         let _offering = Task(config.runtime.spawn((self.inner.offering)(self.clone(), link.clone())).abort_handle());
-        Peer { link, _sending, _offering, holding: None, receiving: None }
+        Peer { link, _sending, _offering, holding: None, receiving: None, controlling: None }
     }
 
     /// A member of the cluster connects, and says where it is reached. Makes room for one that the table does not know yet;
@@ -175,6 +187,11 @@ impl Transport {
     /// Since when the connection to a member stands; `None`: it does not.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.link(id).and_then(|link| link.active_since())
+    }
+
+    /// The release of a member; `None`: it is not connected.
+    pub fn release(&self, id: u64) -> Option<Release> {
+        self.link(id).and_then(|link| link.release())
     }
 
     /// GETs a path of a member that cannot be asked at its URLs: over a connection that it opened for this one.
@@ -265,6 +282,13 @@ impl Transport {
     pub(super) fn replace_receiving(&self, from: u64, process: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.receiving = Some(Receiving { task, process });
+        }
+    }
+
+    /// From here on `task` reads this member's control connection; an older one ends.
+    pub(super) fn replace_controlling(&self, from: u64, task: Task) {
+        if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
+            peer.controlling = Some(task);
         }
     }
 

@@ -68,6 +68,8 @@ pub struct ApplyThread {
     pub checkpoints: Checkpoints,
     /// Entries applied since the last checkpoint.
     pub entries_since_checkpoint: u64,
+    /// The next checkpoint is taken without waiting for more entries.
+    pub is_checkpoint_wanted: bool,
     /// The compaction under way, if its command was applied in this life of the process.
     pub compaction: Option<CompactionRun>,
     /// Who waits for the end of a defragmentation.
@@ -261,6 +263,14 @@ impl ApplyThread {
             }
             leases.append(&mut outcome.leases);
             answers.extend(outcome.replies.into_iter().map(|(id, reply)| (id, reply.map_err(CallError::Store))));
+            if let Some(level) = outcome.feature_level {
+                tracing::info!(
+                    "feature-level" = level.0,
+                    "raised the cluster's feature level: older releases cannot take part"
+                );
+                // Only a checkpoint keeps an older release from opening the folder.
+                self.is_checkpoint_wanted = true;
+            }
             if outcome.members_changed {
                 self.follow_members(before.as_deref());
             }
@@ -279,7 +289,7 @@ impl ApplyThread {
         if bytes >= BYTES_BEHIND_MAX {
             self.await_checkpoint();
         }
-        if (self.entries_since_checkpoint >= entries_max || bytes >= CHECKPOINT_BYTES)
+        if (self.is_checkpoint_wanted || self.entries_since_checkpoint >= entries_max || bytes >= CHECKPOINT_BYTES)
             && !self.checkpoints.is_under_way()
         {
             self.checkpoint();
@@ -345,7 +355,7 @@ impl ApplyThread {
 
     fn checkpoint(&mut self) {
         self.checkpoints.begin(or_die(self.applier.store.begin_checkpoint(), "cannot write a checkpoint"));
-        self.entries_since_checkpoint = 0;
+        (self.entries_since_checkpoint, self.is_checkpoint_wanted) = (0, false);
     }
 
     fn end_checkpoint(&mut self, written: Result<u64, DiskError>) {

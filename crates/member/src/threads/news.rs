@@ -2,15 +2,28 @@
 
 use super::apply::ApplyThread;
 use crate::shutdown::die;
+use quorate_node::api::Input;
 use quorate_node::apply::News;
+use std::time::Instant;
 
 impl ApplyThread {
+    fn tell_node(&mut self, input: Input) {
+        match input {
+            // It comes with every change of the v2 tree, and nothing waits for it.
+            Input::V2Time(time_ns) => {
+                self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
+                self.mailbox.post_quietly(input);
+            }
+            _ => self.mailbox.post(input),
+        }
+    }
+
     /// Passes on what came of the last task.
     pub(super) fn pass_on(&mut self) {
         let own_id = self.peers.config().member_id;
         for news in self.applier.take_news() {
             match news {
-                News::Node(input) => self.mailbox.post(*input),
+                News::Node(input) => self.tell_node(*input),
                 News::Stalled(reason) => tracing::warn!(
                     reason,
                     "an entry of the log needs a record that is broken here: it waits until the record is repaired"

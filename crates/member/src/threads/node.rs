@@ -160,7 +160,12 @@ impl NodeThread {
             Effect::ReadFailed { tickets, reason } => {
                 self.waiting.answer_reads(&tickets, Err(CallError::Refused(reason)));
             }
-            Effect::LeaseRemaining { ticket, remaining_ms } => self.waiting.answer_lease(ticket, remaining_ms),
+            Effect::LeaseReplies(replies) => {
+                self.waiting.answer_leases(replies.into_iter().map(|reply| (reply.ticket, Ok(reply.remaining_ms))));
+            }
+            Effect::LeasesRefused { tickets, reason } => {
+                self.waiting.answer_leases(tickets.into_iter().map(|ticket| (ticket, Err(CallError::Refused(reason)))));
+            }
             Effect::Refused { ids, reason } => {
                 self.waiting.answer_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
             }

@@ -22,6 +22,7 @@ impl From<Error> for Status {
             | Error::TooManyLearners
             | Error::ClusterVersionUnavailable
             | Error::DowngradeInProcess
+            | Error::UnknownCommand
             | Error::NoInflightDowngrade => Code::FailedPrecondition,
         };
         Self::new(code, error.to_string())

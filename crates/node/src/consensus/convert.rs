@@ -124,6 +124,7 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
         reject_hint: message.reject_hint,
         context: message.context,
         priority: message.priority,
+        report: None,
     };
     if message.msg_type != MessageType::MsgAppend {
         converted.entries = entries.iter().map(entry_from_raft).collect();

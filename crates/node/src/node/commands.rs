@@ -5,8 +5,11 @@
 use super::{Node, Role};
 use crate::api::{Effect, Refusal};
 use crate::proposals::ForwardVerdict;
+use prost::Message as _;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{Forward, ForwardRejected};
+use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 
 /// A leader's batches that are not durable here: while so many are, commands gather for the next one.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
@@ -47,14 +50,48 @@ impl Node {
             && self.consensus.has_room()
             && !self.is_overloaded()
         {
-            let (batch, count) = self.proposals.encode_batch(self.config.entry_bytes_max);
-            if !self.consensus.propose(batch) {
+            let (count, changed_leases) = self.prepare_batch(now_ms);
+            if count == 0 || !self.consensus.propose(self.proposals.encode_batch(count)) {
                 return;
             }
+
             self.newest_batch = (self.consensus.last_index(), now_ms);
+            if let Some(leader) = &mut self.leases.leader {
+                changed_leases.into_iter().for_each(|id| leader.proposed_change(self.newest_batch.0, id));
+            }
             self.proposals.proposed(count, self.newest_batch.0, self.consensus.term());
             self.batches_unpersisted.push_back(self.newest_batch.0);
         }
+    }
+
+    /// How many of the oldest commands make the next entry, and which leases they grant or revoke.
+    fn prepare_batch(&mut self, now_ms: u64) -> (usize, Vec<i64>) {
+        let (mut count, mut changed_leases) = (0, Vec::new());
+        for command in self.proposals.next_batch(self.config.entry_bytes_max) {
+            let is_ready = match &mut command.operation {
+                Some(Operation::V2Change(change)) => self.v2_clock.stamp(now_ms, self.feature_level, change),
+                Some(
+                    Operation::LeaseGrant(LeaseGrantRequest { id, .. })
+                    | Operation::LeaseRevoke(LeaseRevokeRequest { id }),
+                ) => {
+                    changed_leases.push(*id);
+                    true
+                }
+                _ => true,
+            };
+            if !is_ready {
+                break;
+            }
+            count += 1;
+        }
+        (count, changed_leases)
+    }
+
+    /// Writes an entry of the leader's own commands at once, ahead of those that wait. `false`: it cannot propose now.
+    pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
+        let command = |operation| Command { id: 0, operation: Some(operation), caller: None };
+        let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
+        self.consensus.propose(batch.encode_to_vec().into())
     }
 
     fn may_begin_batch(&self, now_ms: u64) -> bool {

@@ -19,7 +19,7 @@ const EARLY_ELECTION_TICKS: u64 = 2;
 pub(super) struct Failover {
     /// Nobody listens there.
     pub(super) gone: BTreeSet<u64>,
-    /// The leader is gone: ask for votes in so many ticks, again and again until somebody leads.
+    /// The leader is gone: ask for pre-votes in so many ticks, again and again until an election begins.
     pub(super) campaign_in_ticks: Option<u64>,
     /// The newest pre-vote request: tick, sender, request.
     pub(super) pre_vote: Option<(u64, u64, RaftMessage)>,
@@ -28,6 +28,9 @@ pub(super) struct Failover {
 impl Node {
     pub(super) fn lose(&mut self, peer: u64, refused: bool) {
         self.consensus.report_unreachable(peer);
+        if peer == self.role.leader {
+            self.leases.callers.resend(u64::MAX);
+        }
         if !refused {
             return;
         }
@@ -53,10 +56,19 @@ impl Node {
     /// Time passes in consensus. Members' clocks tick at different moments, so that the first one to ask for a vote may
     /// ask a moment before the others' promise to the silent leader ends: it is answered then, and has no rival here.
     pub(super) fn tick_consensus(&mut self) {
+        // The time that its own disk takes for a vote does not count against the election, as in etcd.
+        if self.consensus.has_voted() && !self.writes.is_empty() {
+            return;
+        }
+
         let ticks = self.ticks;
         let is_ending = self.consensus.is_promise_ending();
         let asked = self.failover.pre_vote.take_if(|(tick, ..)| is_ending && ticks <= *tick + PRE_VOTE_KEPT_TICKS);
+        let transferee = self.consensus.transferee();
         self.consensus.tick(asked.is_some());
+        if let Some(to) = transferee {
+            self.extend_transfer(to);
+        }
         if let Some((_, from, request)) = asked {
             // What clients ask meanwhile waits here for the new leader, instead of getting lost with the old one.
             self.consensus.forget_leader();
@@ -70,16 +82,18 @@ impl Node {
         self.consensus.other_voters().into_iter().filter(before).count() as u64
     }
 
+    /// Pre-votes change no term, so they may be repeated quickly. A real election is left to raft's timeouts: it takes two syncs,
+    /// and each new campaign would begin it again.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
+            Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,
             Some(0 | 1) => self.campaign_and_repeat(),
             Some(ticks) => self.failover.campaign_in_ticks = Some(ticks - 1),
             None => {}
         }
     }
 
-    /// Repeated apart from the others' attempts, so that two candidates do not split the votes again and again.
-    /// Whoever just started has promised nothing to a leader. If there is one all the same, its followers ignore the
+    /// A member that just started has promised nothing to a leader. If there is one all the same, its followers ignore the
     /// question for votes, and its heartbeat ends the asking.
     pub(super) fn begin_early_election(&mut self) {
         if self.config.early_election {

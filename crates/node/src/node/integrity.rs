@@ -160,7 +160,7 @@ impl Node {
         if others.is_empty() {
             return;
         }
-        self.consensus.transfer_leader(0);
+        self.transfer_leader(0);
         let to = others[self.integrity.asked % others.len()];
         self.integrity.asked += 1;
         self.send_kind(to, Kind::RepairRequest(RepairRequest { index: self.applied }));

@@ -51,6 +51,11 @@ enum Judgement {
 impl Node {
     /// Ends a change that takes two entries, then proposes the changes that wait, one at a time.
     pub(super) fn move_changes(&mut self) {
+        let is_wanted = self.consensus.joint() != Joint::No || self.proposals.next_change().is_some();
+        if !is_wanted || !self.are_leases_replicated() {
+            return;
+        }
+
         self.consensus.propose_leave();
         while self.consensus.can_change_members()
             && self.consensus.joint() == Joint::No
@@ -84,7 +89,7 @@ impl Node {
         let retry_ticks = 2 * self.config.election_ticks as u64;
         if self.changes.handed_over.is_none_or(|tick| self.ticks >= tick + retry_ticks) {
             self.changes.handed_over = Some(self.ticks);
-            self.consensus.transfer_leader(0);
+            self.transfer_leader(0);
         }
     }
 

@@ -1,37 +1,16 @@
-//! Rounds of the read index: how a member learns what is committed, and whether a leader still leads.
+//! Rounds of the read index: how a member learns what is committed.
 //!
-//! Owns the contexts that tell rounds apart, the questions that come before a leader can answer, and the end of leases,
-//! which a leader may propose only when it is sure of itself. Invariant: a leader that was paused ends no lease before a
-//! quorum confirmed it.
+//! Owns the contexts that tell rounds apart, and the questions that come before a leader can answer.
 
 use super::{Node, Role};
-use crate::reads::{Asked, RETRY_TICKS};
-use quorate_proto::quoratepb::LeaseExpire;
-use quorate_proto::quoratepb::command::Operation;
-
-/// Lease expiries proposed and not applied at the most.
-const EXPIRIES_MAX: usize = 1_000;
-/// A proposed expiry that was not applied is proposed again after so many ticks.
-const EXPIRY_RETRY_TICKS: u64 = 5;
-
-/// Whether a leader may trust that it still leads, after a pause that others may have used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leadership {
-    Confirmed,
-    Doubtful,
-    /// A quorum was asked with this context at this tick.
-    Asked {
-        counter: u64,
-        tick: u64,
-    },
-}
+use crate::reads::Asked;
 
 impl Node {
     /// A context that no other round of any member in any life has.
     fn context(&self, counter: u64) -> [u8; 24] {
         let mut context = [0; 24];
         context[..8].copy_from_slice(&self.config.id.to_le_bytes());
-        context[8..16].copy_from_slice(&self.config.incarnation.to_le_bytes());
+        context[8..16].copy_from_slice(&self.config.process.to_le_bytes());
         context[16..].copy_from_slice(&counter.to_le_bytes());
         context
     }
@@ -68,9 +47,6 @@ impl Node {
 
     pub(super) fn read_round_ended(&mut self, context: &[u8], index: u64) {
         let Some(ended) = self.counter_of(context) else { return };
-        if matches!(self.leadership, Leadership::Asked { counter, .. } if counter == ended) {
-            self.leadership = Leadership::Confirmed;
-        }
         self.reads.round_ended(ended, index);
     }
 
@@ -79,28 +55,6 @@ impl Node {
             for (from, message) in std::mem::take(&mut self.reads_held) {
                 self.consensus.step(from, message);
             }
-        }
-    }
-
-    /// A leader that has applied all earlier renewals, and was not away since, ends leases whose time is over.
-    pub(super) fn propose_expiries(&mut self, now_ms: u64) {
-        let knows_all = self.consensus.applied_in_term() && !self.is_store_broken();
-        if !self.consensus.can_propose() || !knows_all || !self.leases.any_due(now_ms) {
-            return;
-        }
-        match self.leadership {
-            Leadership::Confirmed => {}
-            Leadership::Asked { tick, .. } if self.ticks < tick + RETRY_TICKS => return,
-            Leadership::Asked { .. } | Leadership::Doubtful => {
-                self.ask_round();
-                self.leadership = Leadership::Asked { counter: self.context_counter, tick: self.ticks };
-                return;
-            }
-        }
-        let retry_ms = now_ms + (EXPIRY_RETRY_TICKS * self.config.tick_ms).max(1);
-        let term = self.consensus.term();
-        for expiry in self.leases.take_due(now_ms, retry_ms, EXPIRIES_MAX) {
-            self.proposals.add_own(now_ms, Operation::LeaseExpire(LeaseExpire { term, ..expiry }), None);
         }
     }
 }

@@ -23,7 +23,7 @@ const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A write on its way.
 pub(super) struct Write {
-    pub(super) number: u64,
+    number: u64,
     /// Raft's newest round that is durable with it.
     pub(super) round: u64,
     /// The term that is durable with it.
@@ -158,6 +158,7 @@ impl Node {
     }
 
     pub(super) fn persisted(&mut self, number: u64) {
+        self.write_persisted = number;
         let mut messages = Vec::new();
         let mut round = None;
         while self.writes.front().is_some_and(|write| write.number <= number)

@@ -13,6 +13,7 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
     Command, CommandBatch, ConfState, LeaseRecord, LeaseRenew, LogEntry, MemberChange, PeerMessage, RaftMessage,
 };
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::members::{Membership, decode_change};
 use quorate_store::outcome::LeaseChange;
 use quorate_store::store::Position;
@@ -69,6 +70,7 @@ pub(super) fn config(id: u64) -> NodeConfig {
         digest_interval_ms: 0,
         early_election: false,
         incarnation: 1,
+        process: id << 32,
     }
 }
 
@@ -85,6 +87,10 @@ pub(super) struct ModelStore {
     /// What expiries came to: lease and whether it ended.
     pub(super) expiries: Vec<(i64, bool)>,
     pub(super) members: Membership,
+    lease_count: u64,
+    /// The deadlines of v2 keys, in the order of their changes, and the tree's clock.
+    pub(super) v2_deadlines_ns: Vec<i64>,
+    pub(super) v2_time_ns: Option<i64>,
 }
 
 impl ModelStore {
@@ -117,12 +123,14 @@ impl ModelStore {
         }
         match command.operation.as_ref()? {
             Operation::LeaseGrant(grant) => {
-                self.leases.insert(grant.id, (grant.ttl, 0));
-                Some(LeaseChange::Granted { id: grant.id, ttl_s: grant.ttl, renewals: 0 })
+                self.lease_count += 1;
+                self.leases.insert(grant.id, (grant.ttl, self.lease_count));
+                Some(LeaseChange::Granted { id: grant.id, ttl_s: grant.ttl, renewals: self.lease_count })
             }
             Operation::LeaseRenew(renew) => {
                 let lease = self.leases.get_mut(&renew.id)?;
-                lease.1 += 1;
+                self.lease_count += 1;
+                lease.1 = self.lease_count;
                 Some(LeaseChange::Renewed { id: renew.id, renewals: lease.1 })
             }
             Operation::LeaseRevoke(revoke) => {
@@ -138,8 +146,30 @@ impl ModelStore {
                 self.leases.remove(&expire.id);
                 Some(LeaseChange::Ended { id: expire.id })
             }
-            _ => None,
+            operation => {
+                self.apply_v2(operation);
+                None
+            }
         }
+    }
+
+    fn apply_v2(&mut self, operation: &Operation) {
+        let time_ns = match operation {
+            Operation::V2Change(change) => {
+                self.v2_deadlines_ns.push(change.expiration_ns);
+                change.time_ns
+            }
+            Operation::V2Expire(expire) => {
+                self.v2_deadlines_ns.retain(|deadline_ns| *deadline_ns > expire.time_ns);
+                expire.time_ns
+            }
+            Operation::V2Shift(shift) => {
+                self.v2_deadlines_ns.iter_mut().for_each(|deadline_ns| *deadline_ns += shift.by_ns);
+                shift.time_ns
+            }
+            _ => return,
+        };
+        self.v2_time_ns = Some(time_ns);
     }
 
     fn lease_records(&self) -> Vec<LeaseRecord> {
@@ -203,6 +233,9 @@ pub(super) struct Machine {
     pub(super) reads_ready: Vec<u64>,
     pub(super) reads_failed: Vec<u64>,
     pub(super) refused: Vec<(u64, Refusal)>,
+    pub(super) lease_replies: BTreeMap<u64, Option<u64>>,
+    /// The feature level with which it starts.
+    pub(super) level: FeatureLevel,
 }
 
 /// Something on the wire.
@@ -264,6 +297,8 @@ impl Cluster {
             reads_ready: Vec::new(),
             reads_failed: Vec::new(),
             refused: Vec::new(),
+            lease_replies: BTreeMap::new(),
+            level: FeatureLevel::NEWEST,
         };
         self.members.insert(id, machine);
         self.start(id);
@@ -293,6 +328,8 @@ impl Cluster {
             leases: store.lease_records(),
             members: store.members.clone(),
             received_index: 0,
+            feature_level: member.level,
+            v2_time_ns: store.v2_time_ns,
         };
         let recovered = Recovered {
             hard_state: member.log.hard_state,
@@ -312,6 +349,7 @@ impl Cluster {
         member.persists.clear();
         member.applies.clear();
         member.config.incarnation += 1;
+        member.config.process += 1 << 16;
         member.wants_build = false;
         member.install = None;
         member.arrived = None;
@@ -351,8 +389,13 @@ impl Cluster {
                 Effect::ReadReady { tickets } => member.reads_ready.extend(tickets),
                 Effect::ReadFailed { tickets, .. } => member.reads_failed.extend(tickets),
                 Effect::Refused { ids, reason } => member.refused.extend(ids.into_iter().map(|id| (id, reason))),
-                Effect::LeaseRemaining { .. }
-                | Effect::NobodyToRepair
+                Effect::LeaseReplies(replies) => {
+                    member.lease_replies.extend(replies.iter().map(|reply| (reply.ticket, reply.remaining_ms)));
+                }
+                Effect::LeasesRefused { tickets, reason } => {
+                    member.refused.extend(tickets.into_iter().map(|ticket| (ticket, reason)));
+                }
+                Effect::NobodyToRepair
                 | Effect::Status(_)
                 | Effect::LendRecords { .. }
                 | Effect::RepairRecords { .. }
@@ -416,8 +459,12 @@ impl Cluster {
     pub(super) fn apply_one(&mut self, id: u64) -> bool {
         let member = self.member(id);
         let Some(entries) = member.applies.pop_front() else { return false };
+        let v2_time_before = member.store.v2_time_ns;
         let leases = entries.iter().flat_map(|entry| member.store.apply(entry)).collect();
         let index = member.store.index;
+        if let Some(time_ns) = member.store.v2_time_ns.filter(|time_ns| Some(*time_ns) != v2_time_before) {
+            self.input(id, Input::V2Time(time_ns));
+        }
         self.input(id, Input::Applied { index, leases });
         true
     }

@@ -1,7 +1,9 @@
 //! Whole nodes in a world that the test holds in its hand.
 
 mod cluster;
+mod leases;
 mod safety;
 mod scripts;
 mod standstill;
 mod units;
+mod v2_clock;

@@ -10,7 +10,8 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
-    Command, CommandBatch, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply, RecordsRequest,
+    Command, CommandBatch, LeaseDeadline, LeaseRequest, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply,
+    RecordsRequest,
 };
 use quorate_store::members::decode_change;
 use std::fmt::Write as _;
@@ -110,7 +111,10 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
             cluster.input(number(1), Input::GivenUp(ids));
         }
         "read" => cluster.input(number(1), Input::Read { ticket: number(2) }),
-        "ask" => cluster.input(number(1), Input::AskLease { ticket: 1, id: number(2) as i64 }),
+        verb @ ("ask" | "renew") => {
+            let request = LeaseRequest { ticket: cluster.now_ms, id: number(2) as i64, renews: verb == "renew" };
+            cluster.input(number(1), Input::AskLeases(vec![request]));
+        }
         "deliver" => deliver(cluster, &words[1..]),
         "drop" => {
             let (from, to) = (number(1), number(2));
@@ -288,7 +292,10 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         Effect::TruncateLog { up_to } => format!("{id}: truncate the log up to {up_to}"),
         Effect::ReadReady { tickets } => format!("{id}: read {tickets:?}"),
         Effect::ReadFailed { tickets, reason } => format!("{id}: cannot read {tickets:?}: {reason:?}"),
-        Effect::LeaseRemaining { remaining_ms, .. } => format!("{id}: remaining {remaining_ms:?}"),
+        Effect::LeaseReplies(replies) => {
+            format!("{id}: remaining {:?}", replies.iter().map(|reply| reply.remaining_ms).collect::<Vec<_>>())
+        }
+        Effect::LeasesRefused { tickets, reason } => format!("{id}: refuse leases {tickets:?}: {reason:?}"),
         Effect::NobodyToRepair => format!("{id}: nobody to repair it"),
         Effect::Refused { ids, reason } => format!("{id}: refuse {ids:?}: {reason:?}"),
         Effect::Status(status) => format!(
@@ -364,8 +371,20 @@ fn message_words(message: &PeerMessage) -> String {
         Some(Kind::RecordsReply(_)) => "records".to_owned(),
         Some(Kind::LogDiffers(told)) => format!("log differs behind {}", told.last_index),
         Some(Kind::RepairRequest(request)) => format!("asks for a store of {} or later", request.index),
+        Some(Kind::LeaseRequests(sent)) => format!("{} lease requests", sent.requests.len()),
+        Some(Kind::LeaseReplies(sent)) => format!("{} lease replies", sent.replies.len()),
+        Some(Kind::LeaseUpdate(update)) => {
+            format!("deadlines ({}, {}]{}", update.after, update.through, deadline_words(&update.deadlines))
+        }
+        Some(Kind::LeaseUpdateAck(ack)) => format!("has deadlines up to {}", ack.complete),
+        Some(Kind::DeadlinesRequest(_)) => "deadlines?".to_owned(),
+        Some(Kind::DeadlinesReply(reply)) => format!("own deadlines{}", deadline_words(&reply.deadlines)),
         None => "nothing".to_owned(),
     }
+}
+
+fn deadline_words(deadlines: &[LeaseDeadline]) -> String {
+    deadlines.iter().map(|deadline| format!(" {}:{}", deadline.id, deadline.remaining_ms)).collect()
 }
 
 fn record_words(request: &RecordsRequest) -> String {

@@ -11,13 +11,13 @@ const HELD_BYTES_MAX: usize = 200 << 20;
 
 /// The part of a member that stands still.
 #[derive(Clone, Copy, PartialEq)]
-enum Part {
+pub(super) enum Part {
     Disk,
     Store,
 }
 
 /// Everything happens but what the part of these members would do.
-fn settle_without(cluster: &mut Cluster, still: &[u64], part: Part) {
+pub(super) fn settle_without(cluster: &mut Cluster, still: &[u64], part: Part) {
     loop {
         let mut busy = !cluster.wire.is_empty();
         if busy {
@@ -89,6 +89,48 @@ fn a_leader_that_wrote_as_far_ahead_as_it_may_goes_on() {
         cluster.tick_all();
     }
     assert_eq!(cluster.member(1).store.ids.len() as u64, VALUES - 1);
+}
+
+/// Time passes for all, while the part of these members stands still. Returns the leaders that there were.
+pub(super) fn ticks_without(cluster: &mut Cluster, ticks: u64, still: &[u64], part: Part) -> Vec<u64> {
+    let mut leaders = Vec::new();
+    for _ in 0..ticks {
+        cluster.now_ms += 100;
+        for member in cluster.running() {
+            cluster.input(member, Input::Tick);
+        }
+        settle_without(cluster, still, part);
+        leaders.extend(cluster.leader());
+    }
+    leaders.dedup();
+    leaders
+}
+
+/// The member with the next id has the whole log and answers heartbeats, but could not serve either.
+#[test]
+fn a_stalled_leader_passes_over_a_member_that_is_stalled_too() {
+    for part in [Part::Disk, Part::Store] {
+        let mut cluster = Cluster::new(&[1, 2, 3, 4, 5], &[], |_| {});
+        cluster.elect(1);
+        cluster.input(1, Input::Propose(vec![put(1, 10)]));
+        assert_eq!(ticks_without(&mut cluster, 60, &[1, 2], part), [1, 3]);
+
+        cluster.input(3, Input::TransferLeader { to: 2 });
+        assert_eq!(ticks_without(&mut cluster, 30, &[1, 2], part), [3], "not on request either");
+    }
+}
+
+/// An election would need the disks, so the only leader that there can be must stay.
+#[test]
+fn a_leader_stays_while_all_members_are_stalled() {
+    for part in [Part::Disk, Part::Store] {
+        let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+        cluster.elect(1);
+        let term = cluster.node(1).status().term;
+        cluster.input(1, Input::Propose(vec![put(1, 10)]));
+        assert_eq!(ticks_without(&mut cluster, 100, &[1, 2, 3], part), [1]);
+        assert_eq!([1, 2, 3].map(|id| cluster.node(id).status().term), [term; 3]);
+    }
 }
 
 /// A store in quarantine builds no snapshot. The request is answered all the same: without an answer the member would never ask

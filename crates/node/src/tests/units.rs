@@ -223,6 +223,69 @@ fn a_member_with_another_history_is_told() {
     assert_eq!(cluster.notes, [format!("1 -> 2: log differs behind {index}")]);
 }
 
+/// The copy of a request comes late, and so does a reply to the heartbeat of the original. That reply is older than the read that
+/// waits before the copy, and must not confirm it.
+#[test]
+fn a_copy_of_a_read_index_request_confirms_no_later_read() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(2, Input::Read { ticket: 1 });
+    let (_, _, request) = cluster.wire[0].clone();
+    while let Some(position) = cluster.wire.iter().position(|letter| letter.0 != 3) {
+        cluster.deliver(position);
+    }
+    let (_, _, late_reply) = cluster.wire.pop().expect("3 has answered the heartbeat");
+    assert_eq!(cluster.member(2).reads_ready, [1]);
+
+    cluster.input(1, Input::Read { ticket: 2 });
+    cluster.hand_over(2, 1, request);
+    cluster.hand_over(3, 1, late_reply);
+    assert_eq!(cluster.member(1).reads_ready, []);
+    cluster.settle();
+    assert_eq!(cluster.member(1).reads_ready, [2]);
+}
+
+/// An older copy of a folder gives a process a lower incarnation than before, or the same once more.
+#[test]
+fn forwards_of_a_process_with_an_old_incarnation_are_taken() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    for (id, incarnation) in [(1, 7), (2, 3), (3, 3)] {
+        cluster.crash(2);
+        cluster.member(2).config.incarnation = incarnation;
+        cluster.start(2);
+        cluster.tick_all();
+        cluster.input(2, Input::Propose(vec![put(id, 10)]));
+        cluster.settle();
+    }
+    assert_eq!(cluster.members[&1].store.ids, [1, 2, 3]);
+}
+
+/// A follower that is being probed answers heartbeats while a long append is still on the line.
+#[test]
+fn a_large_append_is_not_repeated_for_each_heartbeat() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(1, Input::PeerLost { peer: 3, refused: false });
+    cluster.input(1, Input::Propose(vec![put(1, 500_000)]));
+    let mut copies = 0;
+    for _ in 0..40 {
+        cluster.now_ms += 100;
+        cluster.input(1, Input::Tick);
+        while !cluster.wire.is_empty() {
+            let before = appends(&cluster, 3).len();
+            let letter = cluster.wire.remove(0);
+            if appends(&cluster, 3).len() < before {
+                copies += 1;
+            } else {
+                cluster.hand_over(letter.0, letter.1, letter.2);
+            }
+        }
+        while cluster.persist_one(1) | cluster.persist_one(2) | cluster.apply_one(1) {}
+    }
+    assert_eq!(copies, 3, "at once, after one election timeout, and after two more");
+}
+
 /// A store that falls behind makes the node refuse commands, but not those that keep leases alive.
 #[test]
 fn a_backlog_refuses_all_but_renewals() {

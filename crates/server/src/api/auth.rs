@@ -89,11 +89,7 @@ pub(super) async fn authenticate(call: &Call, mut request: AuthenticateRequest) 
             continue;
         }
         let session = Session { name: std::mem::take(&mut request.name).into(), revision: view.revision() };
-        let token = surface.authenticator.tokens.issue(
-            view.token_key(),
-            &session,
-            Moment::now(surface.backend.cluster_clock()),
-        )?;
+        let token = surface.authenticator.tokens.issue(view.token_key(), &session, Moment::now(&surface.backend))?;
         return Ok(framed(&AuthenticateResponse { header: header(surface), token }));
     }
     Err(AuthError::AuthOldRevision.into())

@@ -3,11 +3,13 @@
 use super::ClientSurface;
 use crate::backup::try_out;
 use bytes::Bytes;
+use quorate_member::feature_level;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, BackupRequest, BackupResponse};
+use quorate_store::feature_level::FeatureLevel;
 use std::time::Instant;
 
 /// Carries a request out.
@@ -16,6 +18,11 @@ pub(super) async fn backup(surface: &ClientSurface, request: BackupRequest) -> R
     backend.read_barrier().await?;
     let unix_s = backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;
     let current = backend.reader().backup().state.order.unwrap_or_default();
+    if request.action() != Action::Status {
+        let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
+        feature_level::require(backend, &surface.cluster.peers, needed).await?;
+    }
+
     let order = match request.action() {
         Action::Status => None,
         Action::Stop if current.run == 0 => return Err(precondition("no backup is running")),

@@ -49,11 +49,7 @@ fn identify(surface: &ClientSurface, credentials: Option<&Credentials>) -> Resul
     };
     let view = surface.backend.reader().auth();
     if let Some(token) = credentials.token() {
-        return surface
-            .authenticator
-            .tokens
-            .identify(token, &view, Moment::now(surface.backend.cluster_clock()))
-            .map(Who::User);
+        return surface.authenticator.tokens.identify(token, &view, Moment::now(&surface.backend)).map(Who::User);
     }
     Ok(match credentials.common_name() {
         Some(name) => Who::User(Identity { name: name.clone(), proven: view.revision(), standing: Standing::Follows }),

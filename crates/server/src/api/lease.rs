@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use futures::{Stream, StreamExt};
 use http_body::Body;
+use quorate_member::backend::Urgency;
 use quorate_member::board::CallError;
 use quorate_member::metrics::StreamFailure;
 use quorate_net::grpc::body::Chunk;
@@ -23,6 +24,7 @@ use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::LEASE_BYTES;
 use std::pin::Pin;
@@ -86,16 +88,24 @@ where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let ending = Ending::new(&call);
-    let renewals = Renewals { call: Arc::new(call), reader, under_way: FuturesOrdered::new(), end: None };
+    let renewals = Renewals {
+        call: Arc::new(call),
+        reader,
+        under_way: FuturesOrdered::new(),
+        urgency: Urgency::Awaited,
+        end: None,
+    };
     ending.limit(Box::pin(renewals))
 }
 
-/// The renewals of one call. A renewal waits for the log as every command does, and a client may hold tens of thousands of
+/// The renewals of one call. A renewal waits for a quorum, and a client may hold tens of thousands of
 /// leases on one stream: so many are under way at a time, and what is answered together is sent together.
 struct Renewals<B> {
     call: Arc<Call>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
+    /// Of the next renewal. Clients open a stream for each renewal that they wait for, and keep one open for all others.
+    urgency: Urgency,
     /// The caller has no more to say (`Ok`), or the call failed.
     end: Option<Result<(), Status>>,
 }
@@ -119,9 +129,10 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
                     surface.metrics.method(Method::LeaseKeepAlive).messages_received.increment();
                     surface.metrics.counts.client_received_bytes.add(bytes.len() as u64);
                     let call = self.call.clone();
+                    let urgency = std::mem::replace(&mut self.urgency, Urgency::Background);
                     self.under_way.push_back(Box::pin(async move {
                         let _permit = permit;
-                        renew(&call, bytes).await
+                        renew(&call, bytes, urgency).await
                     }));
                 }
                 Some(Err(status)) => {
@@ -165,20 +176,34 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
     }
 }
 
-async fn renew(call: &Call, bytes: Bytes) -> Result<Bytes, Status> {
-    let surface = &call.surface;
+async fn renew(call: &Call, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
+    let (surface, backend) = (&call.surface, &call.surface.backend);
     let LeaseKeepAliveRequest { id } = call.decode(bytes)?;
-    let renewal = Operation::LeaseRenew(LeaseRenew { id });
-    let (revision, ttl) = match call.client().await?.propose(renewal).await {
-        Ok(applied) => match applied.body {
-            ReplyBody::Lease { ttl_s, .. } => (applied.revision, ttl_s),
-            body => return Err(unexpected(&body)),
-        },
-        // A lease that is gone is no failure of the stream.
-        Err(CallError::Store(Error::LeaseNotFound)) => (surface.backend.reader().revision(), 0),
-        Err(error) => return Err(error.into()),
+    let client = call.client().await?;
+
+    // A lease that is gone is no failure of the stream: its TTL is 0.
+    let ttl_s = if backend.reader().feature_level() >= FeatureLevel::V0_3 {
+        client.authorize(Act::LeaseRenew(id))?;
+        backend.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
+    } else {
+        renew_in_log(&client, id).await?
     };
-    Ok(framed(&LeaseKeepAliveResponse { header: Some(surface.header(revision)), id, ttl }))
+    if ttl_s.is_some() {
+        surface.metrics.counts.leases_renewed.increment();
+    }
+
+    let header = Some(surface.header(backend.reader().revision()));
+    Ok(framed(&LeaseKeepAliveResponse { header, id, ttl: ttl_s.unwrap_or(0) }))
+}
+
+/// While a member runs 0.2.0 or older, only the log can carry a renewal to it.
+async fn renew_in_log(client: &Client, id: i64) -> Result<Option<i64>, Status> {
+    match client.propose(Operation::LeaseRenew(LeaseRenew { id })).await.map(|applied| applied.body) {
+        Ok(ReplyBody::Lease { ttl_s, .. }) => Ok(Some(ttl_s)),
+        Ok(body) => Err(unexpected(&body)),
+        Err(CallError::Store(Error::LeaseNotFound)) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 pub(super) async fn time_to_live(call: &Call, request: LeaseTimeToLiveRequest) -> Result<Bytes, Status> {

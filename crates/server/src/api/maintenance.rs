@@ -51,6 +51,8 @@ pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<Bytes, S
     match action {
         AlarmAction::Get => {
             surface.backend.read_barrier().await?;
+            // `etcdctl endpoint health` lists the alarms to see whether the member can commit.
+            surface.backend.write_barrier().await?;
             let alarms = reader.alarms().into_iter();
             let wanted = |alarm: &AlarmMember| kind == AlarmType::None || alarm.alarm == kind as i32;
             Ok(answer(reader.revision(), alarms.filter(wanted).collect()))

@@ -50,7 +50,7 @@ impl SimpleTokens {
         let mut body = Vec::with_capacity(HEAD_BYTES + session.name.len());
         body.push(FORMAT);
         body.extend_from_slice(&session.revision.to_be_bytes());
-        body.extend_from_slice(&now.wall_ms.to_be_bytes());
+        body.extend_from_slice(&now.cluster_ms.to_be_bytes());
         body.extend_from_slice(&rand::rng().next_u64().to_be_bytes());
         body.extend_from_slice(session.name.as_bytes());
         let seal = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &body);
@@ -70,8 +70,9 @@ impl SimpleTokens {
         let (body, seal) = split(token)?;
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
         let said = read(&body)?;
-        // A member whose clock is behind may be shown a token from its future: that one is fresh.
-        let age = Duration::from_millis(now.wall_ms.saturating_sub(said.issued_ms));
+        // A token from the near future is fresh: clocks differ a little. One from the far future is from before a restart of all
+        // members with other clocks, and its age is unknown.
+        let age = Duration::from_millis(now.cluster_ms.abs_diff(said.issued_ms));
         if age >= self.ttl {
             return None;
         }
@@ -111,7 +112,11 @@ mod tests {
 
     fn moments() -> impl Fn(u64) -> Moment {
         let begin = Instant::now();
-        move |seconds| Moment { steady: begin + Duration::from_secs(seconds), wall_ms: 1_000_000 + seconds * 1_000 }
+        move |seconds| Moment {
+            steady: begin + Duration::from_secs(seconds),
+            wall_ms: 0,
+            cluster_ms: 1_000_000 + seconds * 1_000,
+        }
     }
 
     fn session() -> Session {
@@ -182,5 +187,7 @@ mod tests {
         let key = Bytes::from_static(&[7; KEY_BYTES]);
         let ahead = SimpleTokens::new(TTL).issue(&key, &session(), at(100));
         assert!(SimpleTokens::new(TTL).check(&key, ahead.as_bytes(), at(0)).is_some());
+        let far_ahead = SimpleTokens::new(TTL).issue(&key, &session(), at(3_600));
+        assert_eq!(SimpleTokens::new(TTL).check(&key, far_ahead.as_bytes(), at(0)), None);
     }
 }

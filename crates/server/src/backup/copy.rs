@@ -99,6 +99,11 @@ fn tend(parts: &Parts, runtime: &Handle, order: &BackupOrder, wants_base: bool) 
     } else {
         None
     };
+
+    // Clocks that were set forward by mistake would make everything look old.
+    if parts.backend.cluster_clock().is_in_doubt(Instant::now()) {
+        return Ok(copied);
+    }
     let retention = order.retention.unwrap_or(quorate_backup::retention::DEFAULT);
     let removed = prune(&depot, Some(order), &retention, parts.unix_s())?;
     if removed > 0 {

@@ -13,6 +13,7 @@ use quorate_folder::layout::Folders;
 use quorate_folder::reading_disk::ReadingDisk;
 use quorate_member::backend::Backend;
 use quorate_member::beat;
+use quorate_member::feature_level;
 use quorate_member::peer::Transport;
 use quorate_member::tasks::queue::Sender;
 use quorate_member::threads::disk::DiskTask;
@@ -21,6 +22,7 @@ use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
 use quorate_store::backup::BackupView;
+use quorate_store::feature_level::FeatureLevel;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -63,6 +65,8 @@ pub(crate) struct Parts {
     pub(crate) key: Option<Key>,
     /// The data is that of a lost cluster: what its members uploaded may go on in another way.
     pub(crate) begins_anew: bool,
+    /// Why the backup of the settings could not start, as it was last logged.
+    pub(crate) refusal_logged: String,
 }
 
 impl Parts {
@@ -145,6 +149,17 @@ async fn follow_settings(parts: &mut Parts) -> bool {
         return true;
     }
     let order = parts.order(url);
+    let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
+    if let Err(error) = feature_level::require(&parts.backend, &parts.peers, needed).await {
+        let error = error.to_string();
+        if parts.refusal_logged != error {
+            tracing::warn!(url = url.as_str(), error, "cannot start the continuous backup yet");
+            parts.refusal_logged = error;
+        }
+        // A backup that runs goes on meanwhile.
+        return !parts.begins_anew;
+    }
+
     tracing::info!(url = url.as_str(), "starting a continuous backup");
     let is_ordered = parts.propose(order).await;
     parts.begins_anew &= !is_ordered;

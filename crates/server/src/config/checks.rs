@@ -24,7 +24,7 @@ const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// Longer election timeouts are refused, as in etcd.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 /// Larger requests are refused, whatever the flag says: one must fit the queues between threads and members twice.
-const REQUEST_BYTES_MAX: u64 = 32 << 20;
+pub(crate) const REQUEST_BYTES_MAX: u64 = 32 << 20;
 
 /// What a member is told when it starts. Consistent: nothing below checks it again.
 #[derive(Clone, Debug)]

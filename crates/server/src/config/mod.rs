@@ -19,6 +19,7 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use checks::REQUEST_BYTES_MAX;
 pub use checks::{Config, InitialClusterState};
 pub(crate) use checks::{member_text, parse_cluster};
 pub use discovery::{Finding, Password, RegistrySettings};

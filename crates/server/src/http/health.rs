@@ -180,20 +180,26 @@ fn serializable_read(surface: &ClientSurface) -> Result<(), String> {
     surface.backend.reader().range(&request).map(drop).map_err(|error| error.to_string())
 }
 
-/// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy.
+/// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy. Our reads need
+/// no disk, unlike etcd's, so the check also writes.
 async fn linearizable_read(surface: &ClientSurface) -> Result<(), String> {
     let backend = &surface.backend;
     let leader_before = backend.status().leader;
+    let mut has_read = false;
     let confirming = async {
         let first = backend.read_barrier().await;
-        if first != Err(CallError::Refused(Refusal::NoLeader)) {
-            return first;
+        if first == Err(CallError::Refused(Refusal::NoLeader)) {
+            let _ = backend.subscribe_status().wait_for(|status| status.leader != 0).await;
+            backend.read_barrier().await?;
+        } else {
+            first?;
         }
-        let _ = backend.subscribe_status().wait_for(|status| status.leader != 0).await;
-        backend.read_barrier().await
+        has_read = true;
+        backend.write_barrier().await
     };
     match tokio::time::timeout(backend.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
         Ok(()) => serializable_read(surface),
+        Err(error) if has_read => Err(format!("reads work, but a write failed: {}", Status::from(error).message)),
         Err(error) => Err(read_failure(error, leader_before, backend.status().leader)),
     }
 }

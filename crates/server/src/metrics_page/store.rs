@@ -17,8 +17,11 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     out.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.").show(stats.txns);
     out.counter("etcd_mvcc_range_total", "Total number of ranges seen by this member.").show(stats.ranges);
     out.counter("etcd_debugging_lease_granted_total", "The total number of granted leases.").show(stats.leases_granted);
-    out.counter("etcd_debugging_lease_renewed_total", "The number of renewed leases seen by the leader.")
-        .show(stats.leases_renewed);
+    out.gauge(
+        "quorate_cluster_feature_level",
+        "The feature level that all members understand; 0 while one runs 0.2.0 or older.",
+    )
+    .show(u64::from(surface.backend.reader().feature_level().0));
     out.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.").show(stats.leases_revoked);
     out.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases.")
         .show(stats.leases_expired);

@@ -6,7 +6,6 @@
 mod account;
 mod accounts;
 mod auth;
-mod expiry;
 mod form;
 #[cfg(test)]
 mod fuzz;
@@ -17,8 +16,6 @@ mod media;
 mod members;
 mod stats;
 mod watch;
-
-pub(crate) use expiry::run as run_expiry;
 
 use crate::api::{ClientSurface, Stopping};
 use bytes::{Bytes, BytesMut};
@@ -182,7 +179,7 @@ fn set_cluster_id(surface: &ClientSurface, response: &mut Response<ReplyBody>) {
 
 /// The clock that times to live are counted by, ns since 1970.
 fn now_ns(backend: &Backend) -> i64 {
-    backend.cluster_clock().now_ns(Instant::now())
+    backend.cluster_clock().v2_ns(Instant::now())
 }
 
 #[cfg(test)]

@@ -71,7 +71,61 @@ pub fn check(events: &[LeaseEvent], calls: &[Call], bounds: LeaseBounds) -> Resu
             ));
         }
     }
-    remaining(events, calls)
+    remaining(events, calls)?;
+    promises(events, calls, bounds.drift_ppm)
+}
+
+/// One lease from its grant to its end, if it had one.
+struct Life<'a> {
+    granted: &'a LeaseEvent,
+    ended: Option<&'a LeaseEvent>,
+}
+
+/// What the leader says of a lease holds: it lives as long as was said, and one that is said to be gone was gone.
+fn promises(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(), Violation> {
+    let mut lives: BTreeMap<i64, Vec<Life<'_>>> = BTreeMap::new();
+    for event in events {
+        match event.step {
+            LeaseStep::Granted(id) => lives.entry(id).or_default().push(Life { granted: event, ended: None }),
+            LeaseStep::Revoked(id) | LeaseStep::Expired(id) => {
+                lives.get_mut(&id).and_then(|lives| lives.last_mut()).expect("only living leases end").ended =
+                    Some(event);
+            }
+            LeaseStep::Renewed(_) => {}
+        }
+    }
+
+    for call in calls {
+        let (Request::LeaseAtLeader { id, .. }, Outcome::Answered(Answer::Remaining(told_ms))) =
+            (&call.request, &call.outcome)
+        else {
+            continue;
+        };
+        let mut lives = lives.get(id).into_iter().flatten();
+        let is_true = match told_ms {
+            Some(told_ms) => lives.any(|life| keeps(life, call, told_ms * 1000, drift_ppm)),
+            None => !lives.any(|life| {
+                life.granted.applied_us < call.invoked_us
+                    && life.ended.is_none_or(|end| end.proposed_us > call.completed_us)
+            }),
+        };
+        if !is_true {
+            return Err(Violation::new(NAME, format!("lease {id:x} does not live as it was told: {call:?}")));
+        }
+    }
+    Ok(())
+}
+
+/// Whether this is a lease that existed during the call, and did not expire before the time that was told.
+fn keeps(life: &Life<'_>, call: &Call, told_us: u64, drift_ppm: u64) -> bool {
+    let promised_us = (call.invoked_us + told_us - told_us * 2 * drift_ppm / 1_000_000).saturating_sub(ROUNDING_US);
+    let lasts = |end: &LeaseEvent| {
+        let is_early = matches!(end.step, LeaseStep::Expired(_)) && told_us > 0 && end.proposed_us < promised_us;
+        end.applied_us >= call.invoked_us && !is_early
+    };
+    life.granted.proposed_us <= call.completed_us
+        && told_us <= life.granted.ttl_s as u64 * 1_000_000
+        && life.ended.is_none_or(lasts)
 }
 
 /// Nobody is told of more time than the lease was granted.

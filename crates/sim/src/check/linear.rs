@@ -45,7 +45,7 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
         let found = match &call.request {
             Request::Command(_) => command_place(log, call, number)?,
             Request::Range(_) => read_place(log, call, number)?,
-            Request::LeaseRemaining(_) => None,
+            Request::LeaseRemaining(_) | Request::LeaseAtLeader { .. } => None,
         };
         places.extend(found.map(|(revision_before, revision_after, position)| Place {
             invoked_us: call.invoked_us,

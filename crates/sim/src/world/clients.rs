@@ -10,6 +10,7 @@ use crate::random::Random;
 use crate::workload;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_testing::MemoryDisk;
 
 /// How often a client asks another member than before, thousandths.
@@ -92,11 +93,16 @@ impl World {
         if self.options.admin {
             self.calls[call].caller = self.login(self.calls[call].client, member);
         }
+        let renews_in_memory = self.process(member).reader.feature_level() >= FeatureLevel::V0_3;
         match self.calls[call].request.clone() {
+            Request::Command(Operation::LeaseRenew(renew)) if renews_in_memory => {
+                self.ask_lease(member, call, renew.id, true)
+            }
+            Request::LeaseAtLeader { .. } => unreachable!("only members make these"),
             Request::Command(_) => self.admit(call, member),
             Request::Range(request) if request.serializable => self.serve_range(member, call, &request),
             Request::Range(request) => self.ask_to_read(member, call, request),
-            Request::LeaseRemaining(id) => self.ask_lease(member, call, id),
+            Request::LeaseRemaining(id) => self.ask_lease(member, call, id, false),
         }
     }
 

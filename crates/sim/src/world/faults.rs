@@ -153,14 +153,17 @@ impl World {
         if self.moves {
             self.follow_addresses();
         }
-        let is_condemned = |id: &u64| self.machines[*id as usize - 1].condemned;
-        let members = self.log.members().list().into_iter().map(|(id, _)| id);
-        let members: Vec<u64> = members.filter(|id| !is_condemned(id)).collect();
-        self.live_check.healed(self.now_us, members.iter().copied());
-        for id in members {
-            self.after(10_000, Event::Probe { member: id as usize - 1 });
-        }
+        self.expect_service(self.log.members().list().into_iter().map(|(id, _)| id as usize - 1).collect());
         self.after(super::SETTLE_POLL_US, Event::Settle);
+    }
+
+    /// From now on each of these members that can run is asked for a write until it serves one.
+    pub(super) fn expect_service(&mut self, mut members: Vec<usize>) {
+        members.retain(|member| !self.machines[*member].condemned);
+        self.live_check.healed(self.now_us, members.iter().map(|member| *member as u64 + 1));
+        for member in members {
+            self.after(10_000, Event::Probe { member });
+        }
     }
 
     /// Turns a bit over in a file of the first member, which has to be started anew to read it.

@@ -29,7 +29,7 @@ impl World {
             && self.log.model().leases().is_empty()
             && !self.log.members().is_joint()
             && self.limits_at_rest();
-        if quiet || self.now_us >= self.settle_deadline_us() {
+        if !self.tend_shocks(quiet) && (quiet || self.now_us >= self.settle_deadline_us()) {
             self.phase = Phase::Over;
         } else {
             self.after(super::SETTLE_POLL_US, Event::Settle);

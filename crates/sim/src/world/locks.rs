@@ -230,6 +230,12 @@ impl World {
                     client.until_us = 0;
                 }
             }
+            (_, Outcome::Rejected(Error::LeaseNotFound) | Outcome::Answered(Answer::Remaining(None))) => {
+                client.until_us = 0;
+                if let Some(held) = client.held {
+                    tenures[held.tenure].until_us = tenures[held.tenure].until_us.min(now_us);
+                }
+            }
             // An answer that comes when the lease could be over is too late to rely on it again.
             (step, Outcome::Answered(_))
                 if step == Step::Grant || (step == Step::Renew && now_us < client.until_us) =>
@@ -261,12 +267,6 @@ impl World {
             {
                 self.counts.late_writes += 1;
                 if let Some(held) = client.held.take() {
-                    tenures[held.tenure].until_us = tenures[held.tenure].until_us.min(now_us);
-                }
-            }
-            (_, Outcome::Rejected(Error::LeaseNotFound)) => {
-                client.until_us = 0;
-                if let Some(held) = client.held {
                     tenures[held.tenure].until_us = tenures[held.tenure].until_us.min(now_us);
                 }
             }

@@ -58,7 +58,7 @@ pub(super) struct Process {
     waiters: BTreeMap<u64, usize>,
     /// Who waits for leave to read: ticket to call and request.
     pub(super) reads: BTreeMap<u64, (usize, RangeRequest)>,
-    /// Who asked for a lease's time: ticket to call.
+    /// Who renews a lease or asks for its time: ticket to call.
     lease_questions: BTreeMap<u64, usize>,
     next_ticket: u64,
     next_command: u64,
@@ -113,7 +113,7 @@ pub(super) enum End {
     FailedDisk,
     /// It is out of the cluster, and knows.
     Removed,
-    /// Its data is not to be trusted, and nobody is left who has other.
+    /// Its data is not to be trusted, and nobody is left who has other; or it lacks what it has acknowledged.
     Irreparable,
 }
 
@@ -187,19 +187,21 @@ impl World {
         // The node mixes its id in the same way. Two voters must not draw the same patience for ever; three part anyway.
         let parts = self.options.members || self.options.integrity || (self.options.admin && self.options.rot);
         let jitter = if parts { id << 16 } else { 0 };
+        let quirks = scenario.quirks_of(member);
         let config = NodeConfig {
             id,
-            election_ticks: scenario.election_ticks,
+            election_ticks: quirks.election_ticks,
             tick_ms: scenario.tick_ms,
-            entry_bytes_max: scenario.entry_bytes_max,
-            log_bytes_max: scenario.log_bytes_max,
+            entry_bytes_max: quirks.entry_bytes_max,
+            log_bytes_max: quirks.log_bytes_max,
             waiting_max: WAITING_MAX,
             reads_max: WAITING_MAX,
-            waiting_ms_max: scenario.election_us() * 3 / 1000,
+            waiting_ms_max: scenario.election_us() * if self.options.slow { 7 } else { 3 } / 1000,
             digest_interval_ms: self.digest_interval_ms(),
             early_election: true,
             seed: scenario.seed ^ (id << 32) ^ machine.life ^ jitter,
             incarnation,
+            process: id << 48 | machine.life << 24,
         };
         let node = Node::new(config, recovered, position, machine.clock_ms(self.now_us));
         let reader = store.reader();
@@ -304,7 +306,12 @@ impl World {
                 if self.net.reaches(member, other) {
                     let delay_us = self.net.stream_delay_us();
                     let life = self.machines[other].life;
-                    self.after(delay_us, Event::PeerLost { member: other, life, peer: member });
+                    // On a slow line the end of a connection comes after what was sent on it.
+                    let drained_us = if self.options.slow { self.net.drained_us(member, other) } else { 0 };
+                    self.at(
+                        drained_us.max(self.now_us) + delay_us,
+                        Event::PeerLost { member: other, life, peer: member },
+                    );
                 }
             }
         }

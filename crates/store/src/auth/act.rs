@@ -106,6 +106,8 @@ impl<'a> Act<'a> {
             | Operation::MemberChange(_)
             | Operation::V2Change(_)
             | Operation::V2Expire(_)
+            | Operation::V2Shift(_)
+            | Operation::FeatureLevelSet(_)
             | Operation::DigestCheck(_)
             | Operation::DigestReport(_)
             | Operation::TimeMark(_)

@@ -19,6 +19,7 @@ const HEADER_BYTES: usize = 20;
 #[derive(Clone, Copy)]
 pub(super) struct Kind {
     pub(super) magic: [u8; 4],
+    /// The version that is written, and the newest that is read.
     pub(super) version: u32,
 }
 
@@ -60,7 +61,7 @@ fn decode(kind: Kind, path: &str, mut bytes: Vec<u8>) -> Result<Vec<u8>, DiskErr
     if found != number(16) {
         return Err(DiskError::corrupt(path, 16, format!("checksum {found:08x}, expected {:08x}", number(16))));
     }
-    if number(4) != kind.version {
+    if !(1..=kind.version).contains(&number(4)) {
         return Err(DiskError::Version { path: path.to_string(), found: number(4), supported: kind.version });
     }
     Ok(body)

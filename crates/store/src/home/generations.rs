@@ -7,6 +7,7 @@ use super::framed::{self, Kind};
 use super::snapshot::{Received, SnapshotSink};
 use crate::disk::{Disk, is_removed};
 use crate::error::DiskError;
+use crate::feature_level::FeatureLevel;
 use crate::revlog::SegmentSet;
 use prost::Message;
 use quorate_proto::quoratepb::Checkpoint;
@@ -19,7 +20,8 @@ const CURRENT_KIND: Kind = Kind { magic: *b"QCUR", version: 1 };
 const CHECKPOINT: &str = "CHECKPOINT";
 /// The same once more, for a disk that loses the first.
 const CHECKPOINT_COPY: &str = "CHECKPOINT.copy";
-const CHECKPOINT_KIND: Kind = Kind { magic: *b"QCKP", version: 1 };
+/// Version 2 has the same body. It keeps releases that do not know feature levels from opening a store that has one.
+const CHECKPOINT_KIND: Kind = Kind { magic: *b"QCKP", version: 2 };
 const FIRST_GENERATION: u64 = 1;
 
 /// The store's folder: `CURRENT` names the generation in use, each generation is a folder with its segments and its
@@ -50,8 +52,10 @@ fn generation_of(name: &str) -> Option<u64> {
 /// returns.
 pub(crate) fn replace_checkpoint(disk: &dyn Disk, folder: &str, checkpoint: &Checkpoint) -> Result<(), DiskError> {
     let body = checkpoint.encode_to_vec();
-    framed::replace(disk, folder, CHECKPOINT, CHECKPOINT_KIND, &body)?;
-    framed::replace(disk, folder, CHECKPOINT_COPY, CHECKPOINT_KIND, &body)
+    let has_level = FeatureLevel(checkpoint.feature_level) > FeatureLevel::BASE;
+    let kind = if has_level { CHECKPOINT_KIND } else { Kind { version: 1, ..CHECKPOINT_KIND } };
+    framed::replace(disk, folder, CHECKPOINT, kind, &body)?;
+    framed::replace(disk, folder, CHECKPOINT_COPY, kind, &body)
 }
 
 /// The checkpoint in one of the two files.
@@ -59,6 +63,10 @@ fn read_checkpoint(disk: &dyn Disk, folder: &str, name: &str) -> Result<Option<C
     let path = format!("{folder}/{name}");
     let Some(body) = framed::read(disk, &path, CHECKPOINT_KIND)? else { return Ok(None) };
     match Checkpoint::decode(&body[..]) {
+        Ok(Checkpoint { feature_level: found, .. }) if FeatureLevel(found) > FeatureLevel::NEWEST => {
+            let path = format!("the feature level in {path}");
+            Err(DiskError::Version { path, found, supported: FeatureLevel::NEWEST.0 })
+        }
         Ok(checkpoint) => Ok(Some(checkpoint)),
         Err(error) => Err(DiskError::corrupt(path, 0, format!("a body that is no checkpoint: {error}"))),
     }

@@ -223,7 +223,7 @@ fn one_whole_checkpoint_of_two_is_enough() {
 #[test]
 fn a_later_version_is_told_from_a_broken_file() {
     let fixture = Fixture::new(0);
-    for path in [CURRENT, CHECKPOINT] {
+    for (path, newest) in [(CURRENT, 1), (CHECKPOINT, 2)] {
         let mut contents = fixture.disk.contents(path).unwrap();
         contents[4] = 9;
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&contents[..16]), &contents[20..]);
@@ -231,7 +231,8 @@ fn a_later_version_is_told_from_a_broken_file() {
         let disk = fixture.disk.fork();
         disk.overwrite(path, &contents);
         let outcome = open(&disk).map(drop);
-        assert!(matches!(outcome, Err(DiskError::Version { found: 9, supported: 1, .. })), "{outcome:?}");
+        let is_told = matches!(outcome, Err(DiskError::Version { found: 9, supported, .. }) if supported == newest);
+        assert!(is_told, "{outcome:?}");
     }
 }
 

@@ -51,6 +51,7 @@ impl Tree {
             history.add(Arc::new(event_of(event)));
         }
         tree.finish_load(record.index, history);
+        tree.time_ns = record.time_ns;
         tree
     }
 
@@ -69,7 +70,7 @@ impl Tree {
             });
         });
         let events = self.history().iter().map(|event| record_of(event)).collect();
-        V2Record { index: self.index(), nodes, events }
+        V2Record { index: self.index(), nodes, events, time_ns: self.time_ns }
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Tree {
     /// Of every node that dies: when, and where.
     deadlines: BTreeSet<(i64, Box<[u8]>)>,
     history: History,
+    /// The tree's clock at its newest command, ns since 1970; 0: it has none yet.
+    pub(crate) time_ns: i64,
 }
 
 /// What a change sets.
@@ -50,7 +52,7 @@ impl Tree {
         let mut root = Node::directory(0);
         let children = root.children_mut().expect("the root is a directory");
         children.insert(KEYS[1..].into(), Node::directory(0));
-        Self { root, index: 0, bytes: 0, deadlines: BTreeSet::new(), history: History::default() }
+        Self { root, index: 0, bytes: 0, deadlines: BTreeSet::new(), history: History::default(), time_ns: 0 }
     }
 
     pub(super) fn load_node(&mut self, parent: &[u8], name: &[u8], node: Node, path: &[u8]) {
@@ -190,6 +192,16 @@ impl Tree {
             events.push(self.record_event(event, Some(&node), hub));
         }
         events
+    }
+
+    /// Moves every deadline by the same amount.
+    pub(crate) fn shift(&mut self, by_ns: i64) {
+        for (deadline_ns, path) in std::mem::take(&mut self.deadlines) {
+            // A deadline of 0 would mean "never".
+            let deadline_ns = deadline_ns.saturating_add(by_ns).max(1);
+            self.find_mut(&path).expect("deadlines name only nodes of the tree").expiration_ns = deadline_ns;
+            self.deadlines.insert((deadline_ns, path));
+        }
     }
 
     /// A change of what etcd keeps in the same tree and this store elsewhere: the index counts it.

@@ -20,7 +20,7 @@ impl World {
         let same = process.disk_queue.iter().take_while(|job| matches!(job, DiskJob::Truncate(_)) == truncation);
         let count = if truncation { 1 } else { same.count().min(GROUP_MAX) };
         process.disk_jobs = process.disk_queue.drain(..count).collect();
-        let delay_us = self.disk_delay_us(member, self.scenario.disk_us);
+        let delay_us = self.disk_delay_us(member, self.scenario.disk_us) + self.scenario.quirks_of(member).sync_us;
         self.after(delay_us, Event::DiskDone { member, life });
     }
 

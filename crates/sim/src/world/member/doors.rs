@@ -2,15 +2,16 @@
 
 use super::super::World;
 use super::End;
-use crate::history::{Answer, Outcome};
+use crate::history::{Answer, Outcome, Request};
 use crate::model::Body;
 use crate::plant::Plant;
 use quorate_node::api::Input;
 use quorate_proto::etcdserverpb::compare::TargetUnion::CreateRevision;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeResponse, PutResponse, RangeRequest};
-use quorate_proto::quoratepb::{Command, RaftMessage, command::Operation};
+use quorate_proto::quoratepb::{Command, LeaseReply, LeaseRequest, RaftMessage, command::Operation};
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
+use quorate_store::feature_level::FeatureLevel;
 use quorate_store::home::Received;
 use quorate_store::lease::Leases;
 use quorate_store::outcome::ReplyBody;
@@ -72,13 +73,29 @@ impl World {
         }
     }
 
-    /// Asks for a lease's time.
-    pub(in crate::world) fn ask_lease(&mut self, member: usize, call: usize, id: i64) {
+    /// Renews a lease without the log, or asks for its time.
+    pub(in crate::world) fn ask_lease(&mut self, member: usize, call: usize, id: i64, renews: bool) {
         let process = self.process(member);
         let ticket = process.next_ticket;
         process.next_ticket += 1;
         process.lease_questions.insert(ticket, call);
-        self.tell(member, Input::AskLease { ticket, id });
+        if process.reader.feature_level() >= FeatureLevel::V0_3 {
+            self.calls[call].request = Request::LeaseAtLeader { id, renews };
+        }
+
+        if renews && self.options.plant == Some(Plant::RenewLocally) {
+            self.planted += 1;
+            let remaining_ms = self.process(member).reader.lease_ttl(id).map(|ttl_s| ttl_s as u64 * 1000);
+            return self.answer_lease(member, LeaseReply { ticket, remaining_ms });
+        }
+        self.tell(member, Input::AskLeases(vec![LeaseRequest { ticket, id, renews }]));
+    }
+
+    pub(super) fn answer_lease(&mut self, member: usize, LeaseReply { ticket, remaining_ms }: LeaseReply) {
+        let Some(call) = self.process(member).lease_questions.remove(&ticket) else { return };
+        let renews = matches!(self.calls[call].request, Request::LeaseAtLeader { renews: true, .. });
+        self.counts.renewals += u64::from(renews && remaining_ms.is_some());
+        self.answer(call, Outcome::Answered(Answer::Remaining(remaining_ms)));
     }
 
     pub(in crate::world) fn serve_read(&mut self, member: usize, ticket: u64) {

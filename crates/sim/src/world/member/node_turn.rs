@@ -1,14 +1,16 @@
 //! The node's turn: inputs that gathered go in, and its effects are carried out.
 
 use super::super::{Event, Machine, World};
-use super::DiskJob;
-use crate::history::{Answer, Outcome, Violation};
+use super::{DiskJob, End};
+use crate::history::{Outcome, Violation};
 use crate::plant::Plant;
 use quorate_node::api::{Effect, Input, Refusal};
 use quorate_node::apply::Task;
 use quorate_node::wire;
 use quorate_proto::Message;
-use quorate_proto::quoratepb::PeerMessage;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{Command, FeatureLevelSet, PeerMessage};
+use quorate_store::feature_level::FeatureLevel;
 
 impl World {
     pub(in crate::world) fn tick(&mut self, member: usize) {
@@ -18,6 +20,7 @@ impl World {
         let tick_us = (tick_us - tick_us * drift_ppm / 1_000_000) as u64;
         self.after(tick_us, Event::Tick { member, life });
         self.tell(member, Input::Tick);
+        self.raise_level(member);
         if self.options.members {
             self.greet_others(member);
             self.reconnect(member);
@@ -28,6 +31,17 @@ impl World {
         self.tend_integrity(member);
         if self.machines[member].process.is_some() {
             self.tend_backup(member);
+        }
+    }
+
+    /// All members run one release, so a leader need not ask them.
+    fn raise_level(&mut self, member: usize) {
+        let is_time = self.now_us >= self.level_us;
+        let process = self.process(member);
+        let is_due = is_time && process.status.leader == process.status.id;
+        if is_due && process.reader.feature_level() < FeatureLevel::NEWEST {
+            let operation = Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0 }));
+            self.tell(member, Input::Propose(vec![Command { id: 0, operation, caller: None }]));
         }
     }
 
@@ -109,6 +123,7 @@ impl World {
                 assert!(process.installing.is_some(), "a snapshot is installed after it arrived");
                 self.hand_over(member, Task::Install(point));
             }
+            Effect::LogTooShort { .. } if self.shocks.restored == Some(member) => self.end(member, End::Irreparable),
             Effect::LogTooShort { acknowledged, last_index } => {
                 let what = format!("member {} acknowledged {acknowledged}, and has {last_index}", member + 1);
                 self.found(Violation::new("log", what));
@@ -133,9 +148,12 @@ impl World {
                     }
                 }
             }
-            Effect::LeaseRemaining { ticket, remaining_ms } => {
-                if let Some(call) = self.process(member).lease_questions.remove(&ticket) {
-                    self.answer(call, Outcome::Answered(Answer::Remaining(remaining_ms)));
+            Effect::LeaseReplies(replies) => replies.into_iter().for_each(|reply| self.answer_lease(member, reply)),
+            Effect::LeasesRefused { tickets, .. } => {
+                for ticket in tickets {
+                    if let Some(call) = self.process(member).lease_questions.remove(&ticket) {
+                        self.answer(call, Outcome::Unknown);
+                    }
                 }
             }
             Effect::Refused { ids, reason } => {

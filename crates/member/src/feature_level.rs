@@ -1,0 +1,81 @@
+//! Raises the cluster's feature level when every member has published it, and explains why a level is not reached.
+//!
+//! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new one.
+//! The levels themselves are [`quorate_store::feature_level`]'s.
+
+use crate::backend::Backend;
+use crate::board::CallError;
+use crate::peer::Transport;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::FeatureLevelSet;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::feature_level::FeatureLevel;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// How often the members are looked at while the level is low.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the leader waits for a member that has never run. One that starts later with an older release is refused.
+const FIRST_START_WAIT: Duration = Duration::from_secs(5);
+
+/// Runs until the cluster has the newest level.
+pub async fn run(backend: Backend, peers: Transport) {
+    let level = FeatureLevel::NEWEST;
+    let mut status = backend.subscribe_status();
+    let mut leaderless = Instant::now();
+    while backend.reader().feature_level() < level {
+        if !backend.is_leader() {
+            let _ = status.changed().await;
+            leaderless = Instant::now();
+            continue;
+        }
+
+        let is_excused = |member: &Member| {
+            let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
+            !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
+        };
+        let is_ready = || members_below(&backend, &peers, level).iter().all(is_excused);
+        // The table of members is complete only behind a read barrier.
+        if is_ready() && backend.read_barrier().await.is_ok() && is_ready() {
+            let set = Operation::FeatureLevelSet(FeatureLevelSet { level: level.0 });
+            if backend.propose(None, set).await.is_ok() {
+                return;
+            }
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+/// The other members that are not known to understand a level.
+fn members_below(backend: &Backend, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
+    let mut members = backend.reader().members();
+    members.retain(|member| {
+        member.id != backend.identity().member_id
+            && peers.release(member.id).is_none_or(|release| release.level < level)
+    });
+    members
+}
+
+/// Returns when the cluster has a level. Waits for a leader that is about to raise it; the error names the members that keep it low.
+pub async fn require(backend: &Backend, peers: &Transport, level: FeatureLevel) -> Result<(), CallError> {
+    let deadline = Instant::now() + backend.call_timeout();
+    while backend.reader().feature_level() < level {
+        let below = members_below(backend, peers, level);
+        let is_hopeless =
+            below.iter().any(|member| peers.release(member.id).is_some() || !member.client_ur_ls.is_empty());
+        if is_hopeless || Instant::now() >= deadline {
+            let obstacles = below.iter().map(|member| describe(member, peers));
+            return Err(CallError::LevelTooLow { needed: level, obstacles: obstacles.collect() });
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn describe(member: &Member, peers: &Transport) -> String {
+    let name = if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+    match peers.release(member.id) {
+        Some(release) => format!("; {name} runs {}", release.version),
+        None => format!("; {name} is not connected, so its release is unknown"),
+    }
+}

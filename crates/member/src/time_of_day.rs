@@ -1,0 +1,32 @@
+//! Follows the members' wall clocks, and tells the node the time of day. The leader's node ends v2 keys when it hears it.
+
+use crate::backend::Backend;
+use crate::beat;
+use crate::cluster_clock::wall_ns;
+use crate::peer::Transport;
+use quorate_node::api::Input;
+use std::time::{Duration, Instant};
+
+/// How often the clocks and the v2 tree are looked at (etcd's interval for the latter).
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs for ever.
+pub async fn run(backend: Backend, peers: Transport) {
+    let config = peers.config();
+    loop {
+        let v2_deadline_ns = backend.reader().v2_next_deadline_ns();
+        let (now, at_ms) = (Instant::now(), backend.now_ms());
+        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now));
+
+        // Without deadlines nothing is urgent, and an idle node is not woken for it.
+        let input = Input::TimeOfDay { unix_ns: config.cluster_clock.now_ns(now), at_ms, v2_deadline_ns };
+        if v2_deadline_ns.is_some() {
+            config.mailbox.post(input);
+        } else {
+            config.mailbox.post_quietly(input);
+        }
+
+        config.metrics.look(backend.status().leader);
+        beat::next(LOOK_INTERVAL).await;
+    }
+}

@@ -1,0 +1,248 @@
+//! The deadline of each lease, on this member's steady clock.
+//!
+//! Invariant: no deadline here is earlier than a renewal that this member has acknowledged. Where it does not know, it counts a whole
+//! TTL from the moment at which it learns of the lease.
+
+use super::ITEMS_PER_MESSAGE_MAX;
+use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
+use quorate_store::outcome::LeaseChange;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A lease that the store has applied.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    ttl_ms: u64,
+    deadline_ms: u64,
+    /// See [`quorate_store::lease::Lease::renewals`].
+    renewals: u64,
+    /// The number of its newest change in the leader's [`Order`].
+    sequence: u64,
+}
+
+/// The leader's deadline for a grant that the store here has not reached.
+#[derive(Clone, Copy, Debug)]
+struct Ahead {
+    renewals: u64,
+    deadline_ms: u64,
+}
+
+/// The two indexes that only a leader needs.
+#[derive(Debug, Default)]
+struct Order {
+    /// Counts the changes of deadlines in this term.
+    sequence: u64,
+    by_sequence: BTreeMap<u64, i64>,
+    /// Leaves out the leases whose expiry is proposed.
+    by_deadline: BTreeSet<(u64, i64)>,
+}
+
+/// The deadlines of all leases.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseClocks {
+    by_id: BTreeMap<i64, Clock>,
+    ahead: BTreeMap<i64, Ahead>,
+    /// The highest `renewals` that the store has applied. The count is shared by all leases and only grows.
+    renewals_applied: u64,
+    order: Option<Order>,
+}
+
+impl LeaseClocks {
+    /// Takes the leases of a store that was opened or installed.
+    pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
+        let known = std::mem::take(&mut self.by_id);
+        for &LeaseRecord { id, ttl_s, renewals } in records {
+            let clock = match known.get(&id) {
+                Some(clock) if clock.renewals == renewals => *clock,
+                _ => self.applied_clock(now_ms, id, ttl_ms(ttl_s), renewals),
+            };
+            self.by_id.insert(id, clock);
+        }
+        self.reorder();
+    }
+
+    /// Follows what an applied entry did.
+    pub(crate) fn change(&mut self, now_ms: u64, change: LeaseChange) {
+        let (id, ttl_ms, renewals) = match change {
+            LeaseChange::Granted { id, ttl_s, renewals } => (id, ttl_ms(ttl_s), renewals),
+            LeaseChange::Renewed { id, renewals } => {
+                let Some(clock) = self.by_id.get(&id) else { return };
+                (id, clock.ttl_ms, renewals)
+            }
+            LeaseChange::Ended { id } => return self.remove(id),
+        };
+
+        self.remove(id);
+        let clock = self.applied_clock(now_ms, id, ttl_ms, renewals);
+        self.by_id.insert(id, clock);
+        self.set_deadline(id, clock.deadline_ms);
+    }
+
+    /// The clock of a grant or renewal that the store has just applied, perhaps long after the leader's store did.
+    fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
+        self.renewals_applied = self.renewals_applied.max(renewals);
+        let deadline_ms = match self.ahead.get(&id) {
+            Some(ahead) if ahead.renewals == renewals => ahead.deadline_ms,
+            _ => now_ms.saturating_add(ttl_ms),
+        };
+        if self.ahead.get(&id).is_some_and(|ahead| ahead.renewals <= renewals) {
+            self.ahead.remove(&id);
+        }
+        Clock { ttl_ms, deadline_ms, renewals, sequence: 0 }
+    }
+
+    fn remove(&mut self, id: i64) {
+        if let (Some(clock), Some(order)) = (self.by_id.remove(&id), &mut self.order) {
+            order.by_sequence.remove(&clock.sequence);
+            order.by_deadline.remove(&(clock.deadline_ms, id));
+        }
+    }
+
+    fn set_deadline(&mut self, id: i64, deadline_ms: u64) {
+        let Some(clock) = self.by_id.get_mut(&id) else { return };
+        if let Some(order) = &mut self.order {
+            order.by_sequence.remove(&clock.sequence);
+            order.by_deadline.remove(&(clock.deadline_ms, id));
+            order.sequence += 1;
+            clock.sequence = order.sequence;
+            order.by_sequence.insert(order.sequence, id);
+            order.by_deadline.insert((deadline_ms, id));
+        }
+        clock.deadline_ms = deadline_ms;
+    }
+
+    /// Whether there is no lease.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// The time that a lease has left, ms; `None`: there is no such lease.
+    pub(crate) fn remaining_ms(&self, now_ms: u64, id: i64) -> Option<u64> {
+        self.by_id.get(&id).map(|clock| clock.deadline_ms.saturating_sub(now_ms))
+    }
+
+    /// Gives a lease its whole TTL from now on, and returns that, ms.
+    pub(crate) fn renew(&mut self, now_ms: u64, id: i64) -> Option<u64> {
+        let ttl_ms = self.by_id.get(&id)?.ttl_ms;
+        self.set_deadline(id, now_ms.saturating_add(ttl_ms));
+        Some(ttl_ms)
+    }
+
+    /// Lets a lease last at least so much longer, up to its TTL.
+    pub(crate) fn extend(&mut self, now_ms: u64, id: i64, remaining_ms: u64) {
+        let Some(clock) = self.by_id.get(&id) else { return };
+        self.set_deadline(id, clock.deadline_ms.max(now_ms.saturating_add(remaining_ms.min(clock.ttl_ms))));
+    }
+
+    /// Treats every lease as if it had been renewed `ago_ms` before now.
+    pub(crate) fn assume_renewed(&mut self, now_ms: u64, ago_ms: u64) {
+        for clock in self.by_id.values_mut() {
+            clock.deadline_ms = clock.deadline_ms.max(now_ms.saturating_add(clock.ttl_ms).saturating_sub(ago_ms));
+        }
+        self.reorder();
+    }
+
+    /// No client could renew for `missed_ms` until now: each lease lasts so much longer, up to its TTL.
+    pub(crate) fn put_off(&mut self, now_ms: u64, missed_ms: u64) {
+        for clock in self.by_id.values_mut() {
+            let renewed_ms = now_ms.saturating_add(clock.ttl_ms).max(clock.deadline_ms);
+            clock.deadline_ms = clock.deadline_ms.saturating_add(missed_ms).min(renewed_ms);
+        }
+        self.reorder();
+    }
+
+    /// Takes a deadline from the leader. It may be earlier than the one here, since the leader knows every acknowledged renewal.
+    pub(super) fn copy(&mut self, now_ms: u64, told: LeaseDeadline) {
+        let LeaseDeadline { id, renewals, remaining_ms } = told;
+        let deadline_ms = now_ms.saturating_add(remaining_ms);
+        if renewals > self.renewals_applied {
+            self.ahead.insert(id, Ahead { renewals, deadline_ms });
+        } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
+            self.set_deadline(id, deadline_ms);
+        } else {
+            // The store here is further than the leader's was.
+            self.extend(now_ms, id, remaining_ms);
+        }
+    }
+
+    /// Forgets deadlines that wait for a grant in vain, so that a store that hangs does not fill the memory.
+    pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
+        self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
+    }
+
+    /// One message's worth of deadlines by ascending id, and the id at which the next begins.
+    pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
+        // One more than fits from each map, so that the first id left out is among them.
+        let take = ITEMS_PER_MESSAGE_MAX + 1;
+        let applied = self.by_id.range(first_id..).take(take);
+        let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));
+        let ahead = self.ahead.range(first_id..).take(take);
+        let ahead = ahead.map(|(&id, ahead)| (id, deadline(now_ms, id, ahead.renewals, ahead.deadline_ms)));
+
+        let mut merged: BTreeMap<i64, LeaseDeadline> = applied.collect();
+        merged.extend(ahead);
+        let next_id = merged.keys().nth(ITEMS_PER_MESSAGE_MAX).copied();
+        (merged.into_values().take(ITEMS_PER_MESSAGE_MAX).collect(), next_id)
+    }
+
+    /// Begins to keep the leader's indexes.
+    pub(super) fn begin_order(&mut self) {
+        self.order = Some(Order::default());
+        self.reorder();
+    }
+
+    /// Drops the leader's indexes.
+    pub(crate) fn end_order(&mut self) {
+        self.order = None;
+    }
+
+    /// Indexes every lease as newly changed.
+    fn reorder(&mut self) {
+        let Some(order) = &mut self.order else { return };
+        for clock in self.by_id.values_mut() {
+            order.sequence += 1;
+            clock.sequence = order.sequence;
+        }
+        order.by_sequence = self.by_id.iter().map(|(&id, clock)| (clock.sequence, id)).collect();
+        order.by_deadline = self.by_id.iter().map(|(&id, clock)| (clock.deadline_ms, id)).collect();
+    }
+
+    /// The number of the leader's newest change.
+    pub(super) fn sequence(&self) -> u64 {
+        self.order.as_ref().map_or(0, |order| order.sequence)
+    }
+
+    /// Counts a change that changes nothing. A quorum that acknowledges it still follows this leader.
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        let order = self.order.as_mut().expect("only a leader that has recovered serves requests");
+        order.sequence += 1;
+        order.sequence
+    }
+
+    /// One message's worth of the deadlines that changed after a sequence number, and the number that they reach.
+    pub(super) fn changed_after(&self, now_ms: u64, after: u64) -> (Vec<LeaseDeadline>, u64) {
+        let order = self.order.as_ref().expect("only a leader that has recovered sends deadlines");
+        let mut changed = order.by_sequence.range(after + 1..);
+        let deadlines = changed.by_ref().take(ITEMS_PER_MESSAGE_MAX).map(|(_, &id)| {
+            let clock = &self.by_id[&id];
+            deadline(now_ms, id, clock.renewals, clock.deadline_ms)
+        });
+        let deadlines = deadlines.collect();
+        (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
+    }
+
+    /// Takes a lease whose time is over: its id and `renewals`. It comes again only after its deadline is set anew.
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
+        let by_deadline = &mut self.order.as_mut()?.by_deadline;
+        let &(_, id) = by_deadline.first().filter(|(deadline_ms, _)| *deadline_ms <= now_ms)?;
+        by_deadline.pop_first();
+        Some((id, self.by_id[&id].renewals))
+    }
+}
+
+fn deadline(now_ms: u64, id: i64, renewals: u64, deadline_ms: u64) -> LeaseDeadline {
+    LeaseDeadline { id, renewals, remaining_ms: deadline_ms.saturating_sub(now_ms) }
+}
+
+fn ttl_ms(ttl_s: i64) -> u64 {
+    u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000)
+}

@@ -1,0 +1,68 @@
+//! A new leader collects the deadlines of a quorum, page by page, and keeps the latest of each lease.
+
+use super::LeaseClocks;
+use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest};
+use std::collections::BTreeMap;
+
+/// Ticks before a request is repeated, at first and at the most. The pause doubles, since a reply may be large and the line slow.
+const RETRY_TICKS_MIN: u64 = 2;
+const RETRY_TICKS_MAX: u64 = 16;
+
+/// What is still wanted of one voter.
+#[derive(Debug)]
+struct Wanted {
+    first_id: i64,
+    ask_tick: u64,
+    pause_ticks: u64,
+}
+
+impl Wanted {
+    fn from(first_id: i64) -> Self {
+        Self { first_id, ask_tick: 0, pause_ticks: RETRY_TICKS_MIN }
+    }
+}
+
+/// The collection under way.
+#[derive(Debug)]
+pub(super) struct Recovery {
+    wanted: BTreeMap<u64, Wanted>,
+    /// The members whose deadlines are all here, the leader among them.
+    pub(super) done: Vec<u64>,
+}
+
+impl Recovery {
+    /// Begins with the leader's own deadlines.
+    pub(super) fn new(own_id: u64, other_voters: Vec<u64>) -> Self {
+        Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
+    }
+
+    /// The requests to send at this tick, with their receivers.
+    pub(super) fn requests(&mut self, term: u64, tick: u64) -> impl Iterator<Item = (u64, DeadlinesRequest)> {
+        self.wanted.iter_mut().filter(move |(_, wanted)| wanted.ask_tick <= tick).map(move |(&to, wanted)| {
+            wanted.ask_tick = tick + wanted.pause_ticks;
+            wanted.pause_ticks = (2 * wanted.pause_ticks).min(RETRY_TICKS_MAX);
+            (to, DeadlinesRequest { term, first_id: wanted.first_id })
+        })
+    }
+
+    /// Takes a page, if it is the one that is wanted.
+    pub(super) fn take(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
+        if self.wanted.get(&from).is_none_or(|wanted| wanted.first_id != reply.first_id) {
+            return;
+        }
+
+        for deadline in reply.deadlines {
+            clocks.extend(now_ms, deadline.id, deadline.remaining_ms);
+        }
+        if let Some(ago_ms) = reply.uninformed_ms {
+            clocks.assume_renewed(now_ms, ago_ms);
+        }
+
+        if let Some(next_id) = reply.next_id {
+            self.wanted.insert(from, Wanted::from(next_id));
+        } else {
+            self.wanted.remove(&from);
+            self.done.push(from);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Leases in the node: who asks whom, in which term, and what counts as a quorum. The protocol is described in [`crate::leases`].
+//!
+//! Invariant: a member takes part only in a term that is durable here. After a crash it can then not help an older leader.
+
+use super::Node;
+use crate::api::{Effect, Refusal};
+use crate::consensus::Consensus;
+use crate::leases::{Asker, ITEMS_PER_MESSAGE_MAX, LeaseCallers, LeaseClocks, LeaseCopy, LeaseLeader};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::peer_message::Kind;
+use quorate_proto::quoratepb::{
+    DeadlinesReply, DeadlinesRequest, LeaseRecord, LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests, LeaseUpdate,
+    LeaseUpdateAck,
+};
+use quorate_store::feature_level::FeatureLevel;
+
+/// Everything that a member knows about the time of leases.
+pub(super) struct Leases {
+    pub(super) clocks: LeaseClocks,
+    pub(super) copy: LeaseCopy,
+    pub(super) callers: LeaseCallers,
+    pub(super) leader: Option<LeaseLeader>,
+    /// When this member last knew that there was a leader.
+    pub(super) led_ms: u64,
+    /// A tick has passed since the leader last sent updates.
+    is_tick: bool,
+}
+
+impl Leases {
+    pub(super) fn new(now_ms: u64, process: u64, records: &[LeaseRecord]) -> Self {
+        let mut clocks = LeaseClocks::default();
+        clocks.load(now_ms, records);
+        let copy = LeaseCopy::new(now_ms, process);
+        Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
+    }
+}
+
+/// Whether these followers and the leader are a quorum.
+fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
+    move |followers| consensus.is_quorum(followers.chain([own_id]))
+}
+
+impl Node {
+    /// Below this level every renewal is in the log, and the leader may not know the messages about leases.
+    fn renews_in_memory(&self) -> bool {
+        self.feature_level >= FeatureLevel::V0_3
+    }
+
+    /// There is a leader now. After a longer silence, clients first get back the time in which they could not renew.
+    pub(super) fn note_leader(&mut self, now_ms: u64) {
+        let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
+        if silence_ms > self.election_ms() {
+            self.leases.clocks.put_off(now_ms, silence_ms);
+            // If only this member was cut off, the leader's deadlines are the right ones.
+            self.leases.copy.begin_anew();
+        }
+    }
+
+    /// The leader or the term has changed.
+    pub(super) fn change_lease_role(&mut self) {
+        self.leases.clocks.end_order();
+        self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.now_ms, self.role.term));
+        self.leases.callers.resend(u64::MAX);
+    }
+
+    /// Takes requests of this member's callers.
+    pub(super) fn ask_leases(&mut self, now_ms: u64, requests: Vec<LeaseRequest>) {
+        let (mut replies, mut refused) = (Vec::new(), Vec::new());
+        for request in requests {
+            let LeaseRequest { ticket, id, renews } = request;
+            if !renews && !self.renews_in_memory() {
+                replies.push(LeaseReply { ticket, remaining_ms: self.leases.clocks.remaining_ms(now_ms, id) });
+            } else if !self.leases.callers.add(now_ms, request, self.config.reads_max) {
+                refused.push(ticket);
+            }
+        }
+
+        if !replies.is_empty() {
+            self.effects.push(Effect::LeaseReplies(replies));
+        }
+        self.refuse_leases(refused, Refusal::TooManyRequests);
+    }
+
+    fn refuse_leases(&mut self, tickets: Vec<u64>, reason: Refusal) {
+        if !tickets.is_empty() {
+            self.effects.push(Effect::LeasesRefused { tickets, reason });
+        }
+    }
+
+    /// Each tick: repeats requests that may be lost, and refuses those that have waited too long.
+    pub(super) fn tick_leases(&mut self, now_ms: u64) {
+        let election_ticks = self.config.election_ticks as u64;
+        self.leases.is_tick = true;
+
+        if let Some(before_ms) = now_ms.checked_sub(self.config.waiting_ms_max) {
+            let tickets = self.leases.callers.take_expired(before_ms);
+            self.refuse_leases(tickets, self.timeout_reason());
+        }
+        if let Some(tick) = self.ticks.checked_sub(election_ticks / 2) {
+            self.leases.callers.resend(tick);
+        }
+
+        if self.ticks.is_multiple_of(election_ticks) {
+            self.leases.clocks.forget_outdated(now_ms);
+        }
+        if let Some(leader) = &mut self.leases.leader {
+            leader.retain_members(|id| self.consensus.matched(id).is_some());
+        }
+    }
+
+    /// Passes requests to the leader. The leader serves them, then ends the leases whose time is over.
+    pub(super) fn move_leases(&mut self, now_ms: u64) {
+        if self.role.leader == 0 {
+            return;
+        }
+
+        let process = self.config.process;
+        let requests = self.leases.callers.take_unsent(self.ticks);
+        if let Some(leader) = &mut self.leases.leader {
+            leader.add(Asker { member: self.config.id, process }, requests, self.config.reads_max);
+            self.recover_leases(now_ms);
+            self.serve_leases(now_ms);
+            self.propose_expiries(now_ms);
+        } else {
+            for requests in requests.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseRequest]>::to_vec) {
+                self.send_kind(self.role.leader, Kind::LeaseRequests(LeaseRequests { process, requests }));
+            }
+        }
+    }
+
+    fn recover_leases(&mut self, now_ms: u64) {
+        let (is_current, is_needed) = (self.is_store_current(), self.renews_in_memory());
+        let Leases { leader: Some(leader), clocks, .. } = &mut self.leases else { return };
+        if leader.awaits_recovery() && is_current {
+            if !is_needed || clocks.is_empty() {
+                return leader.begin_serving(now_ms, clocks);
+            }
+            leader.begin_recovery(self.config.id, self.consensus.other_voters());
+        }
+
+        if leader.recovered_from().is_some_and(|members| self.consensus.is_quorum(members.iter().copied())) {
+            leader.begin_serving(now_ms, clocks);
+        }
+    }
+
+    fn serve_leases(&mut self, now_ms: u64) {
+        let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
+        leader.serve(now_ms, self.consensus.commit(), clocks);
+        let messages = leader.messages(now_ms, self.ticks, std::mem::take(is_tick), clocks);
+        let confirmed = leader.take_confirmed(is_quorum_with(&self.consensus, self.config.id));
+
+        for (to, kind) in messages {
+            self.send_kind(to, kind);
+        }
+        for (Asker { member, process }, replies) in confirmed {
+            if member == self.config.id {
+                self.hear_lease_replies(LeaseReplies { process, replies });
+                continue;
+            }
+            for replies in replies.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseReply]>::to_vec) {
+                self.send_kind(member, Kind::LeaseReplies(LeaseReplies { process, replies }));
+            }
+        }
+    }
+
+    /// A leader that was deposed without knowing it may propose expiries, too: they are never committed, or the next leader applies
+    /// them before it renews anything.
+    fn propose_expiries(&mut self, now_ms: u64) {
+        if !self.consensus.can_propose() || self.is_store_broken() {
+            return;
+        }
+
+        let Leases { leader: Some(leader), clocks, .. } = &mut self.leases else { return };
+        let expiries = leader.take_expiries(now_ms, self.consensus.last_index() + 1, clocks);
+        if !expiries.is_empty() {
+            self.propose_own(expiries.into_iter().map(Operation::LeaseExpire));
+        }
+    }
+
+    /// Whether the voters may change. A quorum of the next configuration overlaps only with one of the present configuration.
+    pub(super) fn are_leases_replicated(&self) -> bool {
+        let is_quorum = is_quorum_with(&self.consensus, self.config.id);
+        !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
+    }
+
+    pub(super) fn hear_lease_replies(&mut self, LeaseReplies { process, mut replies }: LeaseReplies) {
+        replies.retain(|reply| process == self.config.process && self.leases.callers.close(reply.ticket));
+        if !replies.is_empty() {
+            self.effects.push(Effect::LeaseReplies(replies));
+        }
+    }
+
+    pub(super) fn hear_lease_requests(&mut self, from: u64, LeaseRequests { process, requests }: LeaseRequests) {
+        if let Some(leader) = &mut self.leases.leader {
+            leader.add(Asker { member: from, process }, requests, self.config.reads_max);
+        }
+    }
+
+    pub(super) fn hear_lease_ack(&mut self, from: u64, ack: LeaseUpdateAck) {
+        if let Some(leader) = &mut self.leases.leader {
+            leader.hear_ack(from, ack, &self.leases.clocks);
+        }
+    }
+
+    pub(super) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply) {
+        if let Some(leader) = &mut self.leases.leader {
+            leader.hear_deadlines(now_ms, from, reply, &mut self.leases.clocks);
+        }
+    }
+
+    /// Only the leader of a term sends in it, so the sender needs no check.
+    fn follows_in(&self, term: u64) -> bool {
+        !self.role.leads && self.consensus.term() == term && self.durable_term == term
+    }
+
+    pub(super) fn hear_lease_update(&mut self, now_ms: u64, from: u64, update: LeaseUpdate) {
+        if self.follows_in(update.term)
+            && let Some(ack) = self.leases.copy.take(now_ms, update, &mut self.leases.clocks)
+        {
+            self.send_kind(from, Kind::LeaseUpdateAck(ack));
+        }
+    }
+
+    pub(super) fn hear_deadlines_request(&mut self, now_ms: u64, from: u64, request: DeadlinesRequest) {
+        if self.follows_in(request.term) {
+            let reply = self.leases.copy.reply(now_ms, request, &self.leases.clocks);
+            self.send_kind(from, Kind::DeadlinesReply(reply));
+        }
+    }
+}
