@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::run;
+use crate::{last_release, run};
 
 /// The oldest Go that etcd's modules build with.
 const GO_MINOR_MIN: u32 = 26;
@@ -63,6 +63,9 @@ pub(crate) fn suite(name: &str) -> Command {
         ("QUORATE_UTL", bin.join("etcdutl")),
         ("PEER_UTL", bin.join("etcdutl-peer")),
     ]);
+    if last_release::program().exists() && std::env::var_os("UPGRADE_FROM").is_none() {
+        command.env("UPGRADE_FROM", last_release::program());
+    }
     command
 }
 

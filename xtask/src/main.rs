@@ -6,6 +6,7 @@
 mod clients;
 mod failures;
 mod go;
+mod last_release;
 mod run;
 mod steps;
 mod tidy;

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::run::{Show, Suite, Total, cargo, check, required, root, side_by_side, target_dir, tests};
 use crate::tools::LeftOut;
-use crate::{clients, go, tidy as rules};
+use crate::{clients, go, last_release, tidy as rules};
 
 /// The workspace that drives the published Rust client, apart from the product's, as a user's program is.
 const RUST_CLIENT: &str = "tests/rust/Cargo.toml";
@@ -22,6 +22,9 @@ const GOLDEN_SERVERS: [&str; 2] = ["etcd-peer", "etcd"];
 
 /// The test of what users install.
 const PACKAGES: &str = "packages for users";
+
+/// The tests that need the last release.
+const UPGRADE: &str = "rolling upgrade";
 
 /// How many suites run at a time: two cores serve so many without their servers missing elections.
 const LANES: usize = 3;
@@ -54,6 +57,9 @@ pub(crate) fn test() -> Result<Total> {
 
 /// Everything with real processes and real clients, as far as its programs are there.
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
+    if left_out.allows(UPGRADE) {
+        last_release::build()?;
+    }
     build_programs()?;
     let mut total = Total::default();
     for server in GOLDEN_SERVERS {
@@ -106,6 +112,9 @@ fn clients(languages: Vec<&str>) -> Result<Vec<Suite>> {
 
 /// `cargo xtask test-programs`
 pub(crate) fn test_programs() -> Result<Total> {
+    if last_release::is_there() {
+        last_release::build()?;
+    }
     build_programs()?;
     Ok(Total::of_check(true))
 }

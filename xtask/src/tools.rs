@@ -46,13 +46,17 @@ const POSTGRES: Tool = Tool {
 const ALL: [Tool; 2] = [GO, OLD_CLIENT];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 12] = [
+const PARTS: [(&str, &[Tool]); 13] = [
     ("apiserver", &[command!("kube-apiserver", "")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium")]),
     ("etcdctl", &[command!("zsh", "zsh"), command!("fish", "fish")]),
     ("faults", &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("cc", "gcc")]),
     ("stories", &[ROOT, IP, CURL, command!("unshare", "util-linux")]),
+    (
+        "rolling upgrade",
+        &[Tool { name: "the repository's history", package: "", is_there: crate::last_release::is_there }],
+    ),
     ("moments", &[command!("weed", "")]),
     ("node", &[command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
@@ -73,8 +77,8 @@ const PARTS: [(&str, &[Tool]); 12] = [
     ("scripts of shells", &[command!("shellcheck", "shellcheck")]),
 ];
 
-/// Parts whose program Debian does not have: CI does without them where it cannot get it.
-const OPTIONAL: [&str; 2] = ["apiserver", "moments"];
+/// Parts that need what Debian does not have: CI does without them where it cannot get it.
+const OPTIONAL: [&str; 3] = ["apiserver", "moments", "rolling upgrade"];
 
 fn is_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();

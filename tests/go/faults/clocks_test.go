@@ -64,6 +64,65 @@ func TestDeadlinesFollowNoWallClock(t *testing.T) {
 	}
 }
 
+// TestCorrectedClocksSplitNothing corrects the wall clocks of all members while they run. A member that starts afterwards knows only
+// the new time, and the others have begun with the old one.
+func TestCorrectedClocksSplitNothing(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd's v2 goes by the wall clock")
+	}
+	f := newField(t, Programs(t).Server, 1, nemesis{clocks: true, flags: []string{"--bcrypt-cost=4"}})
+	client, ctx := connect(t, f.observer, f.Members...), limited(t)
+	_, err := client.UserAdd(ctx, root, password)
+	Must(t, err)
+	_, err = client.UserGrantRole(ctx, root, root)
+	Must(t, err)
+	_, err = client.AuthEnable(ctx)
+	Must(t, err)
+	keepsTime := func(after string) {
+		t.Helper()
+		timeToLive(t, f.Members[0], http.MethodPut, "/v2/keys/ends", 1)
+		Eventually(t, ReadyLimit, "the end of a key", func() error {
+			if left := timeToLive(t, f.Members[0], http.MethodGet, "/v2/keys/ends", 0); left != 0 {
+				return Wanted("it has %d seconds left", left)
+			}
+			return nil
+		})
+		for _, s := range f.Members {
+			if left := timeToLive(t, s, http.MethodGet, "/v2/keys/lock", 0); left > 300 || left < 200 {
+				t.Errorf("after %s: %s gives the lock %d of its 300 seconds", after, s.Name, left)
+			}
+		}
+	}
+
+	timeToLive(t, f.Members[1], http.MethodPut, "/v2/keys/lock", 300)
+	for _, clock := range f.clocks {
+		clock.set(time.Hour)
+	}
+	leader := f.Leader()
+	f.restart(leader)
+	f.AwaitReady()
+	keepsTime("a restart of the leader")
+	for _, issuer := range f.Members {
+		login, err := connect(t, f.observer, issuer).Authenticate(limited(t), root, password)
+		Must(t, err)
+		for _, s := range f.Members {
+			if _, err := connect(t, f.observer, s).Get(metadata.AppendToOutgoingContext(limited(t), "token", login.Token), "k"); err != nil {
+				t.Errorf("%s refuses a new token of %s: %v", s.Name, issuer.Name, err)
+			}
+		}
+	}
+
+	for _, s := range f.Members {
+		s.Kill()
+		s.CloseConn()
+		f.clocks[s].set(5 * time.Hour)
+	}
+	f.StartAll()
+	f.AwaitReady()
+	keepsTime("a restart of all members")
+}
+
 // timeToLive asks a member for a key of v2, or writes it with so many seconds to live; answers how many are left, 0: there is no such
 // key.
 func timeToLive(t *testing.T, s *Server, method, path string, seconds int) int {

@@ -3,8 +3,10 @@ package faults
 import (
 	"context"
 	"os"
+	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -14,6 +16,10 @@ import (
 type disk struct {
 	// fault is the errno that writes and syncs end with; 0: none.
 	fault atomic.Uintptr
+	// syncTime is how long each sync takes, in nanoseconds.
+	syncTime atomic.Int64
+	// gate is locked while writes and syncs hang.
+	gate sync.RWMutex
 }
 
 // mount puts a disk under a folder, as the processes of a host see it.
@@ -44,7 +50,18 @@ func (h *host) mount(folder string) *disk {
 // fail ends every write from now on with an error; 0 heals the disk.
 func (d *disk) fail(errno syscall.Errno) { d.fault.Store(uintptr(errno)) }
 
-func (d *disk) errno() syscall.Errno { return syscall.Errno(d.fault.Load()) }
+// hang makes every write and sync wait until the returned function is called.
+func (d *disk) hang() (release func()) {
+	d.gate.Lock()
+	return sync.OnceFunc(d.gate.Unlock)
+}
+
+// errno waits while the disk hangs, and gives the result of the operation that asks.
+func (d *disk) errno() syscall.Errno {
+	d.gate.RLock()
+	defer d.gate.RUnlock()
+	return syscall.Errno(d.fault.Load())
+}
 
 type node struct {
 	fs.LoopbackNode
@@ -90,6 +107,7 @@ func (f *file) Fsync(ctx context.Context, flags uint32) syscall.Errno {
 	if errno := f.disk.errno(); errno != 0 {
 		return errno
 	}
+	<-time.After(time.Duration(f.disk.syncTime.Load()))
 	return f.LoopbackFile.Fsync(ctx, flags)
 }
 

@@ -41,11 +41,8 @@ const (
 
 // TestUpgrade starts the present binary on the data folders of earlier versions, and restores their backups, all in
 // testdata/upgrade: it finds everything, and goes on. UPGRADE_RECORD=NAME writes such a folder and a backup with the binary that
-// QUORATE_BIN names. UPGRADE_FROM=BINARY also upgrades three members of that binary one after the other, under traffic.
+// QUORATE_BIN names.
 func TestUpgrade(t *testing.T) {
-	if old := os.Getenv("UPGRADE_FROM"); old != "" {
-		t.Run("Rolling", func(t *testing.T) { upgradeOneByOne(t, old) })
-	}
 	if name := os.Getenv("UPGRADE_RECORD"); name != "" {
 		record(t, filepath.Join(fixtures, name))
 	}
@@ -72,30 +69,6 @@ func TestUpgrade(t *testing.T) {
 				s.CloseConn()
 			}
 		})
-	}
-}
-
-func upgradeOneByOne(t *testing.T, old string) {
-	f := newField(t, old, 1, nemesis{})
-	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
-	f.traffic.goesOn("the start", enough)
-	for _, s := range f.Members {
-		s.Install(Programs(t).Server)
-		f.restart(s)
-		// All members hear each other, whoever leads.
-		for _, leader := range f.Members {
-			client := connect(t, f.observer, f.Leader())
-			if status, err := leader.Status(); err == nil {
-				client.MoveLeader(limited(t), status.Header.MemberId)
-			}
-			client.Close()
-			f.traffic.goesOn("an upgrade", 5*enough)
-		}
-	}
-	seen := f.traffic.settle(connect(t, f.observer, f.Members...))
-	f.Equal()
-	for _, problem := range check(seen) {
-		t.Error(problem)
 	}
 }
 

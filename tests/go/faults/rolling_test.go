@@ -1,0 +1,149 @@
+package faults
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// earlierRelease is the binary that UPGRADE_FROM names. `cargo xtask test` builds the last release for it.
+func earlierRelease(t *testing.T) string {
+	old := os.Getenv("UPGRADE_FROM")
+	if old == "" || !OursIsQuorate(t) {
+		t.Skip("UPGRADE_FROM names no earlier release")
+	}
+	return old
+}
+
+// TestRollingUpgrade upgrades three members one after the other, under traffic, with every member as the leader at every step.
+// Half-way each command of a higher feature level is refused or takes its old way, and a member can go back.
+func TestRollingUpgrade(t *testing.T) {
+	t.Parallel()
+	old, present := earlierRelease(t), Programs(t).Server
+	f := newField(t, old, 1, nemesis{})
+	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
+	f.traffic.goesOn("the start", enough)
+	first, last := f.Members[0], f.Members[2]
+	install := func(s *Server, binary string) {
+		s.Install(binary)
+		f.restart(s)
+	}
+
+	install(first, present)
+	install(first, old)
+	for _, s := range f.Members {
+		install(s, present)
+		for _, leader := range f.Members {
+			client := connect(t, f.observer, f.Leader())
+			if status, err := leader.Status(); err == nil {
+				client.MoveLeader(limited(t), status.Header.MemberId)
+			}
+			client.Close()
+			f.traffic.goesOn("an upgrade", 5*enough)
+			if s != last {
+				f.triesNewCommandsEarly(first, last)
+			}
+		}
+	}
+
+	f.awaitLevel("3", f.Members...)
+	if text, err := f.control(first, "backup", "start", t.TempDir()); err != nil {
+		t.Errorf("a backup does not start after the upgrade: %v: %s", err, text)
+	}
+	f.control(first, "backup", "stop")
+	f.endsV2Key(first)
+	seen := f.traffic.settle(connect(t, f.observer, f.Members...))
+	f.Equal()
+	for _, problem := range check(seen) {
+		t.Error(problem)
+	}
+
+	last.Kill()
+	last.Install(old)
+	f.Start(last)
+	if code := last.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(last.LogText(), "use a matching release") {
+		t.Errorf("the earlier release ends with %d on a folder of the upgraded cluster", code)
+	}
+}
+
+// TestAnEarlierReleaseCannotJoin adds a member of an earlier release to a cluster whose level has risen.
+func TestAnEarlierReleaseCannotJoin(t *testing.T) {
+	t.Parallel()
+	old := earlierRelease(t)
+	first := Single(t, Programs(t).Server)
+	(&field{t: t}).awaitLevel("3", first)
+	guest := NewServer(t, old, "guest")
+	_, err := Client(t, first).MemberAddAsLearner(limited(t), []string{guest.PeerURL})
+	Must(t, err)
+
+	guest.Start(first.Name+"="+first.PeerURL+",guest="+guest.PeerURL, "existing")
+	guest.AwaitLog("too old for the feature level of its cluster")
+	first.AwaitLog("too old for the feature level of its cluster")
+}
+
+// triesNewCommandsEarly asks an upgraded member while another one is not upgraded. The traffic tries the renewals.
+func (f *field) triesNewCommandsEarly(upgraded, behind *Server) {
+	f.t.Helper()
+	f.awaitLevel("0", upgraded)
+	text, err := f.control(upgraded, "backup", "start", f.t.TempDir())
+	if err == nil || !strings.Contains(text, "all members must run Quorate 0.3 or later") || !strings.Contains(text, behind.Name) {
+		f.t.Errorf("a backup in the middle of an upgrade: %v: %s", err, text)
+	}
+
+	client := connect(f.t, f.observer, upgraded)
+	granted, err := client.Grant(limited(f.t), 60)
+	Must(f.t, err)
+	if left, err := client.TimeToLive(limited(f.t), granted.ID); err != nil || left.TTL < 30 {
+		f.t.Errorf("the time of a lease in the middle of an upgrade: %v, %v", left, err)
+	}
+	_, err = client.Revoke(limited(f.t), granted.ID)
+	Must(f.t, err)
+	f.endsV2Key(upgraded)
+}
+
+func (f *field) endsV2Key(s *Server) {
+	f.t.Helper()
+	timeToLive(f.t, s, http.MethodPut, "/v2/keys/ends", 1)
+	Eventually(f.t, ReadyLimit, "the end of a v2 key", func() error {
+		if !strings.Contains(f.page(s, "/v2/keys/ends"), "Key not found") {
+			return Wanted("it is still there")
+		}
+		return nil
+	})
+}
+
+func (f *field) awaitLevel(level string, members ...*Server) {
+	f.t.Helper()
+	for _, s := range members {
+		Eventually(f.t, ReadyLimit, "the feature level of "+s.Name, func() error {
+			if !strings.Contains(f.page(s, "/metrics"), "\nquorate_cluster_feature_level "+level+"\n") {
+				return Wanted("it is not %s", level)
+			}
+			return nil
+		})
+	}
+}
+
+func (f *field) page(s *Server, path string) string {
+	f.t.Helper()
+	reply, err := s.HTTP().Get(s.ClientURL + path)
+	Must(f.t, err)
+	defer reply.Body.Close()
+	text, err := io.ReadAll(reply.Body)
+	Must(f.t, err)
+	return string(text)
+}
+
+// control runs our command line against one member, from the observer's host.
+func (f *field) control(s *Server, arguments ...string) (string, error) {
+	command := exec.Command(Programs(f.t).Control, append([]string{"--endpoints", s.ClientURL}, arguments...)...)
+	var text []byte
+	var err error
+	f.observer.do(func() { text, err = command.CombinedOutput() })
+	return string(text), err
+}

@@ -1,0 +1,166 @@
+package faults
+
+import (
+	"context"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+// writesAgain waits until a put through one of these members succeeds.
+func (f *field) writesAgain(after string, members ...*Server) {
+	f.t.Helper()
+	client := connect(f.t, f.observer, members...)
+	Eventually(f.t, ReadyLimit, "a write after "+after, func() error {
+		_, err := client.Put(limited(f.t), "probe", after)
+		return err
+	})
+}
+
+// leased puts a key on a lease that no client renews.
+func leased(t *testing.T, client *clientv3.Client, key string) {
+	t.Helper()
+	granted, err := client.Grant(limited(t), lifeSeconds)
+	Must(t, err)
+	_, err = client.Put(limited(t), key, "", clientv3.WithLease(granted.ID))
+	Must(t, err)
+}
+
+// awaitGone waits until a key does not exist.
+func awaitGone(t *testing.T, client *clientv3.Client, key string) {
+	t.Helper()
+	Eventually(t, ReadyLimit, "the end of "+key, func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), callLimit)
+		defer cancel()
+		reply, err := client.Get(ctx, key)
+		if err == nil && reply.Count > 0 {
+			err = Wanted("it is still there")
+		}
+		return err
+	})
+}
+
+// An election takes two syncs and two round trips. A member that campaigns again before they are over never wins.
+func TestALeaderIsElectedOnSlowDisksAndLines(t *testing.T) {
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{disks: true})
+	leader := f.Leader()
+	for _, d := range f.disks {
+		d.syncTime.Store(int64(400 * time.Millisecond))
+	}
+	f.net.set(func(int, int) link { return link{delay: 60 * time.Millisecond} })
+
+	leader.Kill()
+	f.writesAgain("the leader's death", f.others(leader)...)
+}
+
+// A round trip is longer than the interval at which the leader repeats its questions.
+func TestLeasesEndAfterAPauseOnASlowLine(t *testing.T) {
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{})
+	f.net.set(func(from, to int) link {
+		if member(from) && member(to) {
+			return link{delay: 150 * time.Millisecond}
+		}
+		return link{}
+	})
+	client := connect(t, f.observer, f.Members...)
+
+	for _, s := range f.Members {
+		s.Pause()
+	}
+	// The pause itself is the fault, and must be longer than an election timeout.
+	<-time.After(1500 * time.Millisecond)
+	for _, s := range f.Members {
+		s.Signal(syscall.SIGCONT)
+	}
+
+	f.writesAgain("the pause", f.Members...)
+	leased(t, client, "lock")
+	awaitGone(t, client, "lock")
+}
+
+// The two hung members answer heartbeats and have the whole log, so only their stores tell them from the others.
+func TestAHealthyMemberLeadsWhenTwoStoresHang(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("the threads are ours")
+	}
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{members: 5})
+	ids := map[*Server]uint64{}
+	for _, s := range f.Members {
+		status, err := s.Status()
+		Must(t, err)
+		ids[s] = status.Header.MemberId
+	}
+	byID := slices.SortedFunc(slices.Values(f.Members), func(a, b *Server) int {
+		return slices.Compare([]uint64{ids[a]}, []uint64{ids[b]})
+	})
+	_, err := connect(t, f.observer, f.Leader()).MoveLeader(limited(t), ids[byID[0]])
+	Must(t, err)
+
+	defer f.halt(byID[0], "apply")()
+	defer f.halt(byID[1], "apply")()
+	client := connect(t, f.observer, byID[2:]...)
+	leased(t, client, "lock")
+	awaitGone(t, client, "lock")
+
+	if err := byID[0].Healthy(); err == nil {
+		t.Error("a member that applies nothing says that it is healthy")
+	}
+}
+
+// Writes wait for the disks, and the members say so. Renewals through every member go on for several TTLs.
+func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
+	t.Parallel()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd's heartbeats wait for its disk once it has something to write")
+	}
+	f := newField(t, Programs(t).Server, 1, nemesis{disks: true, flags: []string{"--election-timeout=2000"}})
+	client := connect(t, f.observer, f.Members...)
+	granted, err := client.Grant(limited(t), 4)
+	Must(t, err)
+	_, err = client.Put(limited(t), "session", "", clientv3.WithLease(granted.ID))
+	Must(t, err)
+	var renewers []*clientv3.Client
+	for _, s := range f.Members {
+		renewers = append(renewers, connect(t, f.observer, s))
+	}
+	writing, stop := context.WithCancel(t.Context())
+	defer stop()
+	listen(writing, client).over(t)
+
+	var releases []func()
+	for _, d := range f.disks {
+		releases = append(releases, d.hang())
+		defer releases[len(releases)-1]()
+	}
+	health := make(chan error, 1)
+	// The last probe that succeeded counts for a second.
+	time.AfterFunc(2*time.Second, func() { health <- f.Members[0].Healthy() })
+	tick := time.NewTicker(500 * time.Millisecond)
+	defer tick.Stop()
+	for round := range 18 {
+		<-tick.C
+		if _, err := renewers[round%3].KeepAliveOnce(limited(t), granted.ID); err != nil {
+			t.Fatalf("renewal %d: %v", round, err)
+		}
+	}
+	if <-health == nil {
+		t.Error("a member says that it is healthy while no write can succeed")
+	}
+
+	for _, release := range releases {
+		release()
+	}
+	reply, err := client.Get(limited(t), "session")
+	Must(t, err)
+	if reply.Count != 1 {
+		t.Error("the session has ended")
+	}
+}

@@ -1,0 +1,51 @@
+//! Builds the last release from the repository's history, for the test of a rolling upgrade.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+
+use crate::go::test_bin;
+use crate::run::{cargo, required, root, target_dir};
+
+/// The commit of the last release. Change it with each release.
+const COMMIT: &str = "286ceb7";
+
+/// Its server, under etcd's name.
+pub(crate) fn program() -> PathBuf {
+    test_bin().join(COMMIT).join("etcd")
+}
+
+/// Whether this checkout has the history.
+pub(crate) fn is_there() -> bool {
+    let mut asked = Command::new("git");
+    asked.args(["cat-file", "-e", &format!("{COMMIT}^{{commit}}")]).current_dir(root()).stderr(Stdio::null());
+    asked.status().is_ok_and(|status| status.success())
+}
+
+/// Builds it once. It shares the compiled dependencies with the workspace, whose own programs must be linked again afterwards.
+pub(crate) fn build() -> Result<()> {
+    let program = program();
+    if program.exists() {
+        return Ok(());
+    }
+
+    println!("building the last release, {COMMIT}");
+    let source = program.with_file_name("source");
+    std::fs::create_dir_all(&source).with_context(|| format!("creating {}", source.display()))?;
+    let unpack = format!("git archive {COMMIT} | tar -x -C \"$0\"");
+    required(Command::new("sh").args(["-c", &unpack]).arg(&source).current_dir(root()))?;
+
+    // With an example among the targets, the dependencies get the same features as for the workspace's tests.
+    let mut build = cargo();
+    build.args(["build", "--quiet", "--locked", "--workspace", "--bin", "quorate", "--example", "golden"]);
+    // Another profile also keeps its crates apart from the workspace's, should the versions be equal.
+    build.args(["--config", "profile.dev.debug=false"]);
+    build.args(["--config", "profile.dev.package.quorate-store.opt-level=0"]);
+    build.args(["--config", "profile.dev.package.quorate-node.opt-level=0"]);
+    required(build.current_dir(&source).env("CARGO_TARGET_DIR", target_dir()).env("CARGO_INCREMENTAL", "0"))?;
+
+    let built = target_dir().join("debug/quorate");
+    std::fs::copy(&built, &program).with_context(|| format!("copying {}", built.display()))?;
+    std::fs::remove_dir_all(&source).with_context(|| format!("removing {}", source.display()))
+}
