@@ -20,6 +20,7 @@ use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
 use quorate_store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_store::times::newest_at;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -115,6 +116,7 @@ impl<'a> Source<'a> {
     pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<Reached, ReadError> {
         let mut replay = Replay {
             target: self.plan.target,
+            in_time_index: 0,
             waiting: VecDeque::new(),
             reached: Reached::default(),
             accepts_differences: self.accepts_differences,
@@ -152,8 +154,14 @@ impl<'a> Source<'a> {
         let listed = self.depot.list(&self.plan.folder)?;
         let runs = runs(&listed);
         let Some(run) = runs.iter().find(|run| run.folder == self.plan.folder) else { return Ok(()) };
-        let chain: Vec<String> =
-            run.behind(replay.position(store)).into_iter().map(|log| Name::Log(log).path(&run.folder)).collect();
+        let logs = run.behind(replay.position(store));
+        if let Target::Time(unix_s) = replay.target
+            && let Some(position) = newest_at(logs.iter().map(|log| log.unix_s), unix_s)
+        {
+            replay.in_time_index = logs[position].last;
+        }
+
+        let chain: Vec<String> = logs.into_iter().map(|log| Name::Log(log).path(&run.folder)).collect();
         let objects = chain.iter().filter_map(|name| listed.iter().find(|object| object.name == *name));
         let parts: Vec<Part> = objects.flat_map(parts).collect();
         let mut pieces = Pieces::new(self.key.clone());
@@ -186,6 +194,8 @@ fn tidy(store: &mut Store) -> Result<(), DiskError> {
 /// Where the applying stands.
 struct Replay {
     target: Target,
+    /// Entries up to here were written in time, even if clocks that were ahead gave them a later one.
+    in_time_index: u64,
     /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
     waiting: VecDeque<LogEntry>,
     reached: Reached,
@@ -208,7 +218,7 @@ impl Replay {
             return Err(PieceError::Damaged("a part of the log holds something else").into());
         }
         let is_in_time = match self.target {
-            Target::Time(unix_s) => head.unix_s <= unix_s,
+            Target::Time(unix_s) => head.unix_s <= unix_s || head.last <= self.in_time_index,
             Target::End | Target::Revision(_) => true,
         };
         while !body.is_empty() {

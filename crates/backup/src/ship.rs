@@ -239,12 +239,18 @@ impl Shipper {
         done.log_bytes += piece.len() as u64;
         done.log_objects += 1;
         done.problem = String::new();
+        let is_set_back = unix_s < done.unix_s;
         if is_all {
             let (revision, v2_index, auth_revision) = view.changes;
             *done = BackupMark { revision, v2_index, auth_revision, digest, unix_s, ..std::mem::take(done) };
         }
-        self.recent.push((name, piece));
-        self.join(now, done, depot);
+        if is_set_back {
+            // No joined object spans the step, so that a restore sees both its sides in the names.
+            self.recent.clear();
+        } else {
+            self.recent.push((name, piece));
+            self.join(now, done, depot);
+        }
         Ok(!is_all)
     }
 

@@ -98,6 +98,8 @@ struct Scene {
     /// By index.
     history: BTreeMap<u64, Known>,
     unix_s: i64,
+    /// How far the members' clocks are ahead of `unix_s`.
+    ahead_s: i64,
     leases: i64,
 }
 
@@ -111,6 +113,7 @@ impl Scene {
             order: order.clone(),
             history: BTreeMap::new(),
             unix_s: 1_000,
+            ahead_s: 0,
             leases: 0,
         };
         scene.commit(vec![Operation::BackupOrder(Box::new(order))]);
@@ -172,8 +175,8 @@ impl Scene {
                 1 => Fault::AnswerLost,
                 _ => Fault::None,
             });
-            let now =
-                Now { ms: self.unix_s as u64 * 1_000, unix_s: self.unix_s, rank: member as u64, ..Now::default() };
+            let unix_s = self.unix_s + self.ahead_s;
+            let now = Now { ms: self.unix_s as u64 * 1_000, unix_s, rank: member as u64, ..Now::default() };
             let Machine { store, shipper, .. } = &mut self.machines[member];
             let view = store.reader().backup();
             let Turn { mark, .. } = shipper.turn(now, &view, &self.depot).expect("the disk works");
@@ -267,6 +270,26 @@ fn every_promised_moment_is_given_back_as_it_was() {
         }
     }
     assert!(restored > 900 && gaps > 3 && takeovers > 3, "{restored} restored, {gaps} gaps, {takeovers} takeovers");
+}
+
+#[test]
+fn a_spell_with_wrong_clocks_affects_no_other_moment() {
+    for (seed, ahead_s) in [(0, 600), (1, 86_400), (2, -900)] {
+        let random = &mut SeededRandom::new(seed);
+        let mut scene = Scene::new(seed, false);
+        for turn in 0..120 {
+            scene.unix_s += 3;
+            scene.ahead_s = if (20..25).contains(&turn) { ahead_s } else { 0 };
+            scene.change(random);
+            scene.commit(vec![Operation::TimeMark(TimeMark { unix_s: scene.unix_s + scene.ahead_s, revision: 0 })]);
+            scene.ship(random, false);
+        }
+
+        for wanted in [1_045, 1_120, 1_200, 1_300] {
+            let found = scene.restore(Target::Time(wanted)).expect("it is restored");
+            assert!((wanted - 3..=wanted).contains(&found.unix_s), "{ahead_s} s ahead: {found:?} for {wanted}");
+        }
+    }
 }
 
 /// Backups of every format version so far. `RECORD=1` writes the newest version again, which is allowed until a release has it.

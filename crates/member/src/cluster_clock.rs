@@ -21,7 +21,7 @@ pub struct ClusterClock(Mutex<State>);
 /// The steady clock at a moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SteadyReading {
-    /// The time of day at which it began, ns since 1970.
+    /// The time of day at which it began, ns since 1970. It tells this clock from those before a restart of all members.
     pub origin_ns: i64,
     /// How long it has run since.
     pub age: Duration,
@@ -92,23 +92,18 @@ impl ClusterClock {
         let median = if low.abs_diff(present) <= high.abs_diff(present) { low } else { high };
 
         state.time_of_day = Reading(now, median);
-        if median.saturating_sub(present) > STEP_NS_MIN {
+        // A clock that was ahead from the start made no step here, but it lacks a majority.
+        if median.saturating_sub(present.min(low)) > STEP_NS_MIN {
             state.stepped_forward = Some(now);
         }
     }
 
-    /// Whether the time of day has lately jumped forward. Nothing should be deleted for its age then.
+    /// Whether the time of day has lately jumped forward, or was ahead of half of the clocks. Nothing should be deleted for its age then.
     pub fn is_in_doubt(&self, now: Instant) -> bool {
         self.0.lock().stepped_forward.is_some_and(|stepped| now.saturating_duration_since(stepped) < STEP_DOUBTED)
     }
 
-    /// The steady clock, ns since 1970.
-    pub fn steady_ns(&self, now: Instant) -> i64 {
-        let SteadyReading { origin_ns, age } = self.steady_reading(now);
-        origin_ns.saturating_add(nanoseconds(age))
-    }
-
-    /// The steady clock, for a peer.
+    /// The steady clock.
     pub fn steady_reading(&self, now: Instant) -> SteadyReading {
         self.0.lock().steady_at(now)
     }
@@ -149,8 +144,8 @@ mod tests {
                 let clock = ClusterClock::new(now, BEGUN);
                 clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect());
                 assert_eq!(clock.now_ns(now), BEGUN + wanted, "{step} {others:?}");
-                assert_eq!(clock.steady_ns(now), BEGUN);
-                assert_eq!(clock.is_in_doubt(now), wanted > 0);
+                assert_eq!(clock.steady_reading(now), SteadyReading { origin_ns: BEGUN, age: Duration::ZERO });
+                assert_eq!(clock.is_in_doubt(now), wanted > 0 || (others == [0] && step < 0));
                 assert!(!clock.is_in_doubt(now + STEP_DOUBTED));
             }
         }
@@ -165,7 +160,8 @@ mod tests {
             let (first, second) = (ClusterClock::new(begun, BEGUN), ClusterClock::new(now, BEGUN + correction));
             first.follow_steady(now, second.steady_reading(now));
             second.follow_steady(now, first.steady_reading(now));
-            assert_eq!([first.steady_ns(now), second.steady_ns(now)], [BEGUN + 10 * SECOND; 2]);
+            let oldest = SteadyReading { origin_ns: BEGUN, age: Duration::from_secs(10) };
+            assert_eq!([first.steady_reading(now), second.steady_reading(now)], [oldest; 2]);
         }
     }
 }

@@ -46,7 +46,7 @@ pub mod shape;
 mod state;
 pub mod store;
 mod tie_order;
-mod times;
+pub mod times;
 mod txn;
 pub mod v2;
 pub mod watch;

@@ -1,7 +1,7 @@
 //! When the store was at which revision, as far back as its history goes.
 //!
-//! Knows no clock: the leader notes the time in the log. Invariants: revisions and times both rise; of old marks fewer are kept, so that
-//! their number is bounded.
+//! Knows no clock: the leader notes the time in the log. Invariants: revisions rise, and so do times unless clocks were set
+//! back; of old marks fewer are kept, so that their number is bounded.
 
 use quorate_proto::quoratepb::TimeMark;
 
@@ -10,6 +10,21 @@ const MARKS_MAX: usize = 20_000;
 
 /// The clocks of two leaders may differ by so much without having been set, s.
 const SKEW_S_MAX: i64 = 5;
+
+/// Which of the times, in the order in which they were noted, was the newest at `unix_s`.
+///
+/// Clocks that were set back pass a time more than once, and nothing says whether they were wrong before or after. The nearest note
+/// counts, so a spell with wrong clocks affects only the times that they showed.
+pub fn newest_at(times: impl IntoIterator<Item = i64>, unix_s: i64) -> Option<usize> {
+    let mut times = times.into_iter().enumerate().peekable();
+    let mut nearest = None;
+    while let Some((position, time)) = times.next() {
+        if time <= unix_s && times.peek().is_none_or(|&(_, next)| next > unix_s) {
+            nearest = nearest.max(Some((time, position)));
+        }
+    }
+    nearest.map(|(_, position)| position)
+}
 
 /// The marks.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -28,14 +43,11 @@ impl Times {
 
     /// The store is at this revision at this time. Says nothing new if nothing was changed, or no second has passed.
     pub(crate) fn note(&mut self, revision: i64, unix_s: i64) {
-        // After the clocks were set back, marks that lie in the future would give old revisions for the coming times.
-        if self.0.last().is_some_and(|last| unix_s < last.unix_s.saturating_sub(SKEW_S_MAX)) {
-            self.0.retain(|mark| mark.unix_s < unix_s);
-        }
-
-        if self.0.last().is_some_and(|last| revision <= last.revision || unix_s <= last.unix_s) {
+        let is_same_time = |last: &TimeMark| (0..=SKEW_S_MAX).contains(&last.unix_s.saturating_sub(unix_s));
+        if self.0.last().is_some_and(|last| revision <= last.revision || is_same_time(last)) {
             return;
         }
+
         self.0.push(TimeMark { revision, unix_s });
         if self.0.len() > MARKS_MAX {
             let (old, mut position) = (MARKS_MAX / 2, 0);
@@ -59,8 +71,7 @@ impl Times {
 
     /// The revision that was the newest at a time; 0: it is not known.
     pub(crate) fn revision_at(&self, unix_s: i64) -> i64 {
-        let later = self.0.partition_point(|mark| mark.unix_s <= unix_s);
-        later.checked_sub(1).map_or(0, |position| self.0[position].revision)
+        newest_at(self.0.iter().map(|mark| mark.unix_s), unix_s).map_or(0, |position| self.0[position].revision)
     }
 
     /// The oldest time with a known revision; 0: there is none.
@@ -94,7 +105,17 @@ mod tests {
         for (revision, unix_s) in [(2, 100), (5, 700), (6, 701), (9, 110), (12, 111)] {
             times.note(revision, unix_s);
         }
-        assert_eq!([100, 110, 111, 800].map(|unix_s| times.revision_at(unix_s)), [2, 9, 12, 12]);
+        assert_eq!([100, 110, 111, 600, 800].map(|unix_s| times.revision_at(unix_s)), [2, 9, 12, 12, 12]);
+        assert_eq!(Times::load(&times.record()), times);
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_for_a_while_costs_no_earlier_mark() {
+        let mut times = Times::default();
+        for (revision, unix_s) in [(2, 900), (5, 910), (6, 10), (7, 11), (9, 920)] {
+            times.note(revision, unix_s);
+        }
+        assert_eq!([900, 909, 920].map(|unix_s| times.revision_at(unix_s)), [2, 2, 9]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `quorate ctl backup`: what a member says of the cluster's continuous backup, and how a client changes it.
 
 use super::ClientSurface;
-use crate::backup::try_out;
+use crate::backup::{new_run, try_out};
 use bytes::Bytes;
 use quorate_member::feature_level;
 use quorate_net::grpc::request::framed;
@@ -62,6 +62,6 @@ async fn wanted(
     let retention = request.retention.or(current.retention).unwrap_or(quorate_backup::retention::DEFAULT);
     let encrypted = surface.encrypts_backups;
     let is_same = current.run != 0 && current.url == url && current.encrypted == encrypted;
-    let (run, unix_s) = if is_same { (current.run, current.unix_s) } else { (rand::random::<u64>().max(1), unix_s) };
+    let (run, unix_s) = if is_same { (current.run, current.unix_s) } else { new_run(&current, unix_s) };
     Ok(BackupOrder { url, run, unix_s, retention: Some(retention), encrypted })
 }

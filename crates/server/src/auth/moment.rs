@@ -9,22 +9,29 @@ use std::time::Instant;
 pub(crate) struct Moment {
     /// On the clock that never goes back: for how long.
     pub(crate) steady: Instant,
-    /// The time of day that the members agree on, ms since 1970: what JSON Web Tokens name.
+    /// The time of day that the members agree on, ms since 1970.
     pub(crate) wall_ms: u64,
-    /// The cluster's steady clock, ms since 1970: what simple tokens name.
-    pub(crate) cluster_ms: u64,
+    /// The cluster's steady clock. `None`: members of older releases remain, which know only the time of day.
+    pub(crate) cluster: Option<ClusterTime>,
+}
+
+/// A reading of the cluster's steady clock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterTime {
+    /// Names the clock: another one begins with each restart of all members.
+    pub(crate) origin_ms: u64,
+    pub(crate) age_ms: u64,
 }
 
 impl Moment {
     /// This one.
     pub(crate) fn now(backend: &Backend) -> Self {
         let (steady, clock) = (Instant::now(), backend.cluster_clock());
-        let wall_ns = clock.now_ns(steady);
-        // Members of older releases judge simple tokens by the time of day.
-        let is_shared = backend.reader().feature_level() >= FeatureLevel::V0_3;
-        let cluster_ns = if is_shared { clock.steady_ns(steady) } else { wall_ns };
-
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
-        Self { steady, wall_ms: milliseconds(wall_ns), cluster_ms: milliseconds(cluster_ns) }
+        let cluster = (backend.reader().feature_level() >= FeatureLevel::V0_3).then(|| {
+            let reading = clock.steady_reading(steady);
+            ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
+        });
+        Self { steady, wall_ms: milliseconds(clock.now_ns(steady)), cluster }
     }
 }

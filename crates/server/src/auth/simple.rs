@@ -6,7 +6,7 @@
 //! (the caller compares [`Session::revision`] with the user's), and when authentication is turned off, which takes the key
 //! away.
 
-use crate::auth::moment::Moment;
+use crate::auth::moment::{ClusterTime, Moment};
 use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,11 +19,13 @@ use std::time::Duration;
 /// Bytes of a token key.
 pub(crate) const KEY_BYTES: usize = 32;
 
-/// The first byte of what is sealed.
-const FORMAT: u8 = 1;
+/// The first byte of what is sealed. Format 2 needs feature level 3, and has a [`ClusterTime`] behind the head.
+const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
 
 /// Format, revision, time of issue (ms since 1970), a random number.
 const HEAD_BYTES: usize = 1 + 8 + 8 + 8;
+const CLUSTER_TIME_BYTES: usize = 8 + 8;
 
 /// Issues and checks simple tokens.
 #[derive(Debug)]
@@ -36,7 +38,19 @@ pub(crate) struct SimpleTokens {
 struct Body<'a> {
     revision: u64,
     issued_ms: u64,
+    cluster: Option<ClusterTime>,
     name: &'a str,
+}
+
+impl Body<'_> {
+    /// Only the time of day is left for a token from before a restart of all members. A token from the near future is fresh, since
+    /// clocks differ a little; the age of one from the far future is unknown.
+    fn age(&self, now: Moment) -> Duration {
+        Duration::from_millis(match (self.cluster, now.cluster) {
+            (Some(issued), Some(now)) if issued.origin_ms == now.origin_ms => now.age_ms.abs_diff(issued.age_ms),
+            _ => now.wall_ms.abs_diff(self.issued_ms),
+        })
+    }
 }
 
 impl SimpleTokens {
@@ -47,12 +61,17 @@ impl SimpleTokens {
 
     /// A new token for a user whose password was checked at an auth revision.
     pub(crate) fn issue(&self, key: &Bytes, session: &Session, now: Moment) -> String {
-        let mut body = Vec::with_capacity(HEAD_BYTES + session.name.len());
-        body.push(FORMAT);
+        let mut body = Vec::with_capacity(HEAD_BYTES + CLUSTER_TIME_BYTES + session.name.len());
+        body.push(if now.cluster.is_some() { FORMAT_2 } else { FORMAT_1 });
         body.extend_from_slice(&session.revision.to_be_bytes());
-        body.extend_from_slice(&now.cluster_ms.to_be_bytes());
+        body.extend_from_slice(&now.wall_ms.to_be_bytes());
         body.extend_from_slice(&rand::rng().next_u64().to_be_bytes());
+        if let Some(ClusterTime { origin_ms, age_ms }) = now.cluster {
+            body.extend_from_slice(&origin_ms.to_be_bytes());
+            body.extend_from_slice(&age_ms.to_be_bytes());
+        }
         body.extend_from_slice(session.name.as_bytes());
+
         let seal = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &body);
         let mut token = URL_SAFE_NO_PAD.encode(&body);
         token.push('.');
@@ -70,10 +89,7 @@ impl SimpleTokens {
         let (body, seal) = split(token)?;
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
         let said = read(&body)?;
-        // A token from the near future is fresh: clocks differ a little. One from the far future is from before a restart of all
-        // members with other clocks, and its age is unknown.
-        let age = Duration::from_millis(now.cluster_ms.abs_diff(said.issued_ms));
-        if age >= self.ttl {
+        if said.age(now) >= self.ttl {
             return None;
         }
         let session = Session { name: said.name.into(), revision: said.revision };
@@ -95,12 +111,18 @@ fn split(token: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
 }
 
 fn read(body: &[u8]) -> Option<Body<'_>> {
-    if body.len() < HEAD_BYTES || body[0] != FORMAT {
-        return None;
-    }
-    let number = |at: usize| body[at..at + 8].try_into().ok().map(u64::from_be_bytes);
-    let name = std::str::from_utf8(&body[HEAD_BYTES..]).ok()?;
-    Some(Body { revision: number(1)?, issued_ms: number(9)?, name })
+    let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
+    let (cluster, name_at) = match *body.first()? {
+        FORMAT_1 => (None, HEAD_BYTES),
+        FORMAT_2 => {
+            let time = ClusterTime { origin_ms: number(HEAD_BYTES)?, age_ms: number(HEAD_BYTES + 8)? };
+            (Some(time), HEAD_BYTES + CLUSTER_TIME_BYTES)
+        }
+        _ => return None,
+    };
+
+    let name = std::str::from_utf8(body.get(name_at..)?).ok()?;
+    Some(Body { revision: number(1)?, issued_ms: number(9)?, cluster, name })
 }
 
 #[cfg(test)]
@@ -114,8 +136,8 @@ mod tests {
         let begin = Instant::now();
         move |seconds| Moment {
             steady: begin + Duration::from_secs(seconds),
-            wall_ms: 0,
-            cluster_ms: 1_000_000 + seconds * 1_000,
+            wall_ms: 1_000_000 + seconds * 1_000,
+            cluster: Some(ClusterTime { origin_ms: 7, age_ms: seconds * 1_000 }),
         }
     }
 
@@ -178,6 +200,24 @@ mod tests {
         for text in ["", ".", "nonsense", "nonsense.5", "AQ.AQ"] {
             assert_eq!(tokens.check(&key, text.as_bytes(), at(0)), None, "{text}");
             assert_eq!(claimed_revision(text.as_bytes()), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_time_of_day_counts_only_for_a_token_of_another_steady_clock() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let is_good = |issued: Moment, now: Moment| {
+            let token = SimpleTokens::new(TTL).issue(&key, &session(), issued);
+            SimpleTokens::new(TTL).check(&key, token.as_bytes(), now).is_some()
+        };
+        assert!(is_good(at(0), Moment { wall_ms: 0, ..at(299) }));
+        assert!(!is_good(at(0), Moment { wall_ms: at(0).wall_ms, ..at(300) }));
+
+        let restarted = Some(ClusterTime { origin_ms: 8, age_ms: 0 });
+        for issued in [at(0), Moment { cluster: None, ..at(0) }] {
+            assert!(is_good(issued, Moment { cluster: restarted, ..at(299) }));
+            assert!(!is_good(issued, Moment { cluster: restarted, ..at(300) }));
         }
     }
 

@@ -69,16 +69,23 @@ pub(crate) struct Parts {
     pub(crate) refusal_logged: String,
 }
 
+/// The number and the time of the order after `last`. A restore takes the order with the latest time, so that must rise even if the
+/// clocks were set back.
+pub(crate) fn new_run(last: &BackupOrder, unix_s: i64) -> (u64, i64) {
+    (rand::random::<u64>().max(1), unix_s.max(last.unix_s.saturating_add(1)))
+}
+
 impl Parts {
     fn unix_s(&self) -> i64 {
         self.backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
     }
 
     fn order(&self, url: &str) -> BackupOrder {
+        let (run, unix_s) = new_run(&self.backend.reader().backup().state.order.unwrap_or_default(), self.unix_s());
         BackupOrder {
             url: url.to_owned(),
-            run: rand::random::<u64>().max(1),
-            unix_s: self.unix_s(),
+            run,
+            unix_s,
             retention: Some(quorate_backup::retention::DEFAULT),
             encrypted: self.key.is_some(),
         }
@@ -164,4 +171,15 @@ async fn follow_settings(parts: &mut Parts) -> bool {
     let is_ordered = parts.propose(order).await;
     parts.begins_anew &= !is_ordered;
     is_ordered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
+        let last = BackupOrder { unix_s: 5_000, ..BackupOrder::default() };
+        assert_eq!([1_000, 5_000, 9_000].map(|unix_s| new_run(&last, unix_s).1), [5_001, 5_001, 9_000]);
+    }
 }
