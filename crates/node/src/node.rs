@@ -205,7 +205,7 @@ impl Node {
     pub fn handle(&mut self, now_ms: u64, input: Input) {
         self.now_ms = now_ms;
         let hears_leader = matches!(&input, Input::Peer { from, .. } if *from == self.role.leader);
-        if self.role.leads || hears_leader {
+        if (self.role.leads || hears_leader) && self.are_leases_served() {
             self.note_leader(now_ms);
         }
         match input {
@@ -432,7 +432,7 @@ impl Node {
             self.newest_batch = (0, 0);
             self.reads_held.clear();
             self.snapshots.pins.clear();
-            if role.leader == 0 {
+            if role.leader == 0 && role.term == before.term {
                 // No quorum heard it for so long.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }

@@ -28,6 +28,11 @@ impl LeaseCopy {
         self.name
     }
 
+    /// The term of the newest update that was taken.
+    pub(crate) fn term(&self) -> u64 {
+        self.term
+    }
+
     /// Asks the leader for all deadlines again.
     pub(crate) fn begin_anew(&mut self) {
         self.name = self.name.wrapping_add(1);

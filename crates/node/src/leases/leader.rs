@@ -34,7 +34,6 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct LeaseLeader {
     term: u64,
-    elected_ms: u64,
     phase: Phase,
     streams: BTreeMap<u64, Stream>,
     /// Requests that were not looked at.
@@ -55,10 +54,9 @@ pub(crate) struct LeaseLeader {
 
 impl LeaseLeader {
     /// This member was elected.
-    pub(crate) fn new(now_ms: u64, term: u64) -> Self {
+    pub(crate) fn new(term: u64) -> Self {
         Self {
             term,
-            elected_ms: now_ms,
             phase: Phase::Elected,
             streams: BTreeMap::new(),
             arrived: Vec::new(),
@@ -96,9 +94,13 @@ impl LeaseLeader {
         }
     }
 
-    /// Ends the recovery. The time since the election does not count, since no client could renew in it.
-    pub(crate) fn begin_serving(&mut self, now_ms: u64, clocks: &mut LeaseClocks) {
-        clocks.put_off(now_ms, now_ms.saturating_sub(self.elected_ms));
+    /// Whether the recovery is over.
+    pub(crate) fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Serving)
+    }
+
+    /// Ends the recovery.
+    pub(crate) fn begin_serving(&mut self, clocks: &mut LeaseClocks) {
         clocks.begin_order();
         self.promised = clocks.sequence();
         self.phase = Phase::Serving;
@@ -158,7 +160,7 @@ impl LeaseLeader {
 
     /// Serves the requests that can be served. `commit`: no member has applied more than this.
     pub(crate) fn serve(&mut self, now_ms: u64, commit: u64, clocks: &mut LeaseClocks) {
-        if !matches!(self.phase, Phase::Serving) {
+        if !self.is_serving() {
             return;
         }
 
@@ -214,7 +216,7 @@ impl LeaseLeader {
 
     /// Whether a quorum of the present voters holds every acknowledged renewal.
     pub(crate) fn is_replicated(&self, is_quorum: impl Fn(&mut dyn Iterator<Item = u64>) -> bool) -> bool {
-        matches!(self.phase, Phase::Serving) && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
+        self.is_serving() && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
     }
 
     /// Takes leases whose time is over, for the entry that will have this index.

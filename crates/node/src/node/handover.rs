@@ -9,6 +9,10 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+/// Election timeouts that a transfer gets beyond the first one, while the successor catches up and in all.
+const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
+const EXTENSIONS_MAX: u32 = 3;
+
 /// What is remembered between ticks.
 #[derive(Default)]
 pub(super) struct Handover {
@@ -21,8 +25,8 @@ pub(super) struct Handover {
     /// The followers' newest replies to heartbeats.
     followers: BTreeMap<u64, Follower>,
     probe: Option<Probe>,
-    /// The transfer under way has had its extension.
-    is_extended: bool,
+    /// How often the transfer under way was extended.
+    extensions: u32,
 }
 
 #[derive(Clone, Copy)]
@@ -105,16 +109,19 @@ impl Node {
     /// Hands leadership to a voter, unless that one is stalled; 0: to the best one.
     pub(super) fn transfer_leader(&mut self, to: u64) {
         if let Some(to) = self.best_successor(|id| to == 0 || id == to) {
-            self.handover.is_extended = false;
+            self.handover.extensions = 0;
             self.consensus.transfer_leader(to);
         }
     }
 
-    /// Raft gives a transfer up after one election timeout, which a slow successor needs just to catch up. It gets a second one.
+    /// Raft gives a transfer up after one election timeout, which a slow successor needs just to catch up. One that has caught up is
+    /// syncing its vote: another entry now would let it depose this leader without being able to win.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
-        if is_given_up && !self.handover.is_extended && self.is_heard(to) && self.may_succeed(to) {
-            self.handover.is_extended = true;
+        let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
+        let extensions_max = if has_caught_up { EXTENSIONS_MAX } else { CATCH_UP_EXTENSIONS_MAX };
+        if is_given_up && self.handover.extensions < extensions_max && self.is_heard(to) && self.may_succeed(to) {
+            self.handover.extensions += 1;
             self.consensus.transfer_leader(to);
         }
     }

@@ -20,7 +20,7 @@ pub(super) struct Leases {
     pub(super) copy: LeaseCopy,
     pub(super) callers: LeaseCallers,
     pub(super) leader: Option<LeaseLeader>,
-    /// When this member last knew that there was a leader.
+    /// When this member last knew that a leader would renew leases.
     pub(super) led_ms: u64,
     /// A tick has passed since the leader last sent updates.
     is_tick: bool,
@@ -46,6 +46,13 @@ impl Node {
         self.feature_level >= FeatureLevel::V0_3
     }
 
+    /// Whether the present leader has begun to renew leases. One whose first entry hangs sends heartbeats without doing so.
+    pub(super) fn are_leases_served(&self) -> bool {
+        let Leases { leader, copy, clocks, .. } = &self.leases;
+        let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
+        has_begun || clocks.is_empty() || !self.renews_in_memory()
+    }
+
     /// There is a leader now. After a longer silence, clients first get back the time in which they could not renew.
     pub(super) fn note_leader(&mut self, now_ms: u64) {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
@@ -59,7 +66,7 @@ impl Node {
     /// The leader or the term has changed.
     pub(super) fn change_lease_role(&mut self) {
         self.leases.clocks.end_order();
-        self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.now_ms, self.role.term));
+        self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.role.term));
         self.leases.callers.resend(u64::MAX);
     }
 
@@ -130,16 +137,22 @@ impl Node {
 
     fn recover_leases(&mut self, now_ms: u64) {
         let (is_current, is_needed) = (self.is_store_current(), self.renews_in_memory());
-        let Leases { leader: Some(leader), clocks, .. } = &mut self.leases else { return };
+        let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
+        // No client can renew before the leader serves. Its deadlines get that time back before the voters' are merged in, and after.
+        let mut give_back = |clocks: &mut LeaseClocks| {
+            clocks.put_off(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
+        };
         if leader.awaits_recovery() && is_current {
+            give_back(clocks);
             if !is_needed || clocks.is_empty() {
-                return leader.begin_serving(now_ms, clocks);
+                return leader.begin_serving(clocks);
             }
             leader.begin_recovery(self.config.id, self.consensus.other_voters());
         }
 
         if leader.recovered_from().is_some_and(|members| self.consensus.is_quorum(members.iter().copied())) {
-            leader.begin_serving(now_ms, clocks);
+            give_back(clocks);
+            leader.begin_serving(clocks);
         }
     }
 
@@ -214,15 +227,19 @@ impl Node {
     }
 
     pub(super) fn hear_lease_update(&mut self, now_ms: u64, from: u64, update: LeaseUpdate) {
-        if self.follows_in(update.term)
-            && let Some(ack) = self.leases.copy.take(now_ms, update, &mut self.leases.clocks)
-        {
+        if !self.follows_in(update.term) {
+            return;
+        }
+
+        self.note_leader(now_ms);
+        if let Some(ack) = self.leases.copy.take(now_ms, update, &mut self.leases.clocks) {
             self.send_kind(from, Kind::LeaseUpdateAck(ack));
         }
     }
 
     pub(super) fn hear_deadlines_request(&mut self, now_ms: u64, from: u64, request: DeadlinesRequest) {
         if self.follows_in(request.term) {
+            self.note_leader(now_ms);
             let reply = self.leases.copy.reply(now_ms, request, &self.leases.clocks);
             self.send_kind(from, Kind::DeadlinesReply(reply));
         }

@@ -153,6 +153,32 @@ fn time_without_a_leader_does_not_count() {
     assert!((4_000..6_000).contains(&remaining_ms(&mut cluster, 3, 1)));
 }
 
+/// The new leader's store hangs before it has applied its first entry, so it renews nothing, and hands over in the end.
+#[test]
+fn time_under_a_leader_that_never_served_does_not_count() {
+    let mut cluster = with_leases(&[1, 2, 3]);
+    ticks(&mut cluster, 48);
+    cluster.input(1, Input::TransferLeader { to: 2 });
+    settle_without(&mut cluster, &[1, 2, 3], Part::Store);
+    assert_eq!(ticks_without(&mut cluster, 150, &[1, 2, 3], Part::Store), [2]);
+
+    let successor = *ticks_without(&mut cluster, 5, &[2], Part::Store).last().expect("a leader");
+    assert_ne!(successor, 2);
+    assert!((4_000..6_000).contains(&remaining_ms(&mut cluster, successor, 1)));
+}
+
+#[test]
+fn planned_transfers_prolong_nothing() {
+    let mut cluster = with_leases(&[1, 2, 3]);
+    let begun_ms = cluster.now_ms;
+    for to in [2, 3, 1, 2, 3, 1] {
+        ticks(&mut cluster, 10);
+        cluster.elect(to);
+    }
+    ticks(&mut cluster, 2);
+    assert!(remaining_ms(&mut cluster, 1, 1) <= 10_000 - (cluster.now_ms - begun_ms) + 300);
+}
+
 #[test]
 fn sessions_live_while_every_disk_or_store_stands_still() {
     for part in [Part::Disk, Part::Store] {

@@ -120,6 +120,26 @@ fn a_stalled_leader_passes_over_a_member_that_is_stalled_too() {
     }
 }
 
+/// The successor needs two syncs to catch up and a third for its vote, together more than two election timeouts.
+#[test]
+fn a_transfer_waits_for_the_vote_of_a_slow_successor() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    for id in 1..=2 {
+        cluster.input(1, Input::Propose(vec![put(id, 10)]));
+        settle_without(&mut cluster, &[2], Part::Disk);
+    }
+
+    cluster.input(1, Input::TransferLeader { to: 2 });
+    cluster.input(1, Input::Propose(vec![put(3, 10)]));
+    for _ in 0..3 {
+        ticks_without(&mut cluster, 8, &[2], Part::Disk);
+        cluster.persist_one(2);
+    }
+    cluster.settle();
+    assert_eq!(cluster.leader(), Some(2));
+}
+
 /// An election would need the disks, so the only leader that there can be must stay.
 #[test]
 fn a_leader_stays_while_all_members_are_stalled() {
