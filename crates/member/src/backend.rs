@@ -384,6 +384,7 @@ impl Backend {
         }
         Ok(answer)
     }
+
     /// Returns when a write through this member has succeeded within the last second. Callers share one probe, which changes nothing.
     pub async fn write_barrier(&self) -> Result<(), CallError> {
         let probing = async {
@@ -397,14 +398,17 @@ impl Backend {
         };
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
+
     /// What remains of a lease, ms, as the leader knows it; `None`: no such lease.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, false, Urgency::Awaited).await
     }
+
     /// Renews a lease without the log, which needs [`FeatureLevel::V0_3`]. Returns its TTL, ms; `None`: no such lease.
     pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, true, urgency).await
     }
+
     async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
         let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
         let gathered = self.inner.gathered.own();

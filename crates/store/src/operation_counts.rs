@@ -2,6 +2,7 @@
 //!
 //! The names are etcd's, since they become labels that dashboards know; our own kinds have names of their own.
 
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::command::Operation;
 
 /// The name of a kind, and whether an operation is of it.
@@ -16,7 +17,8 @@ const ALL: [Kind; 23] = [
     ("LeaseGrant", |operation| matches!(operation, Operation::LeaseGrant(_))),
     ("LeaseRevoke", |operation| matches!(operation, Operation::LeaseRevoke(_) | Operation::LeaseExpire(_))),
     ("LeaseRenew", |operation| matches!(operation, Operation::LeaseRenew(_))),
-    ("Alarm", |operation| matches!(operation, Operation::Alarm(_))),
+    // Only health checks list alarms in the log.
+    ("Alarm", |operation| matches!(operation, Operation::Alarm(alarm) if alarm.action() != AlarmAction::Get)),
     ("ClusterMemberAttrSet", |operation| matches!(operation, Operation::MemberPublish(_))),
     ("ClusterVersionSet", |operation| matches!(operation, Operation::ClusterVersionSet(_))),
     ("AuthEnable", |operation| matches!(operation, Operation::AuthEnable(_))),

@@ -16,6 +16,8 @@ type lines struct {
 	bytesPerSecond atomic.Int64
 	// generation counts up to strand the present connections: they stay open and carry nothing.
 	generation atomic.Int64
+	// slowBytes were carried at a limited rate.
+	slowBytes atomic.Int64
 }
 
 // startBehindLines starts three members that reach each other only through proxies.
@@ -61,6 +63,7 @@ func (l *lines) carry(from, to net.Conn, generation int64) {
 		}
 		if rate := l.bytesPerSecond.Load(); rate > 0 {
 			<-time.After(time.Duration(int64(count) * int64(time.Second) / rate))
+			l.slowBytes.Add(int64(count))
 		}
 		if !isStranded {
 			to.Write(buffer[:count])
@@ -86,11 +89,12 @@ func TestALargeValueOnASlowLineCausesNoElection(t *testing.T) {
 		written <- err
 	}()
 	renewals := 0
-	for ; len(written) == 0; renewals++ {
+	for len(written) == 0 {
+		isUnderWay := l.slowBytes.Load() > 500_000
 		_, err := client.KeepAliveOnce(within(t), granted.ID)
 		Must(t, err)
-		if status, err := leader.Status(); err != nil || status.RaftIndex == before.RaftIndex {
-			renewals--
+		if isUnderWay && len(written) == 0 {
+			renewals++
 		}
 	}
 	Must(t, <-written)

@@ -72,6 +72,7 @@ func TestCorrectedClocksSplitNothing(t *testing.T) {
 		t.Skip("etcd's v2 goes by the wall clock")
 	}
 	f := newField(t, Programs(t).Server, 1, nemesis{clocks: true, flags: []string{"--bcrypt-cost=4"}})
+	leader := f.Leader()
 	client, ctx := connect(t, f.observer, f.Members...), limited(t)
 	_, err := client.UserAdd(ctx, root, password)
 	Must(t, err)
@@ -99,7 +100,6 @@ func TestCorrectedClocksSplitNothing(t *testing.T) {
 	for _, clock := range f.clocks {
 		clock.set(time.Hour)
 	}
-	leader := f.Leader()
 	f.restart(leader)
 	f.AwaitReady()
 	keepsTime("a restart of the leader")

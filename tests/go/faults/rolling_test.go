@@ -82,8 +82,14 @@ func TestAnEarlierReleaseCannotJoin(t *testing.T) {
 	Must(t, err)
 
 	guest.Start(first.Name+"="+first.PeerURL+",guest="+guest.PeerURL, "existing")
-	guest.AwaitLog("too old for the feature level of its cluster")
-	first.AwaitLog("too old for the feature level of its cluster")
+	for _, s := range []*Server{guest, first} {
+		Eventually(t, ReadyLimit, "the reason in the log of "+s.Name, func() error {
+			if !strings.Contains(s.LogText(), "too old for the feature level of its cluster") {
+				return Wanted("it is not there")
+			}
+			return nil
+		})
+	}
 }
 
 // triesNewCommandsEarly asks an upgraded member while another one is not upgraded. The traffic tries the renewals.
@@ -141,7 +147,8 @@ func (f *field) page(s *Server, path string) string {
 
 // control runs our command line against one member, from the observer's host.
 func (f *field) control(s *Server, arguments ...string) (string, error) {
-	command := exec.Command(Programs(f.t).Control, append([]string{"--endpoints", s.ClientURL}, arguments...)...)
+	command := exec.Command(Programs(f.t).Control, append([]string{"ctl", "--endpoints", s.ClientURL}, arguments...)...)
+	command.Args[0] = "quorate"
 	var text []byte
 	var err error
 	f.observer.do(func() { text, err = command.CombinedOutput() })
