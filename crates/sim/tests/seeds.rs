@@ -134,6 +134,9 @@ fn single_threads_may_stand_still() {
 
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all the same, while
 /// a member stays dead or hung.
+///
+/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a stalled leader
+/// hands over to a member whose store is not known to move.
 #[test]
 fn slow_clusters_make_progress() {
     let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
