@@ -13,6 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 const STEP_NS_MIN: i64 = 60_000_000_000;
 /// A step forward may be a mistake for so long.
 const STEP_DOUBTED: Duration = Duration::from_secs(24 * 3_600);
+/// Steady clocks whose ages differ by no more than this began together. No reading is under way for so long.
+const BEGUN_TOGETHER: Duration = Duration::from_secs(5);
 
 /// Shared by all that ask.
 #[derive(Debug)]
@@ -108,10 +110,15 @@ impl ClusterClock {
         self.0.lock().steady_at(now)
     }
 
-    /// Takes a peer's steady clock if that is the older one.
+    /// Takes a peer's steady clock if that is the older one. A reading ages on its way, so of two clocks that began together each
+    /// would look the older to its owner: there the lower origin wins.
     pub fn follow_steady(&self, now: Instant, reading: SteadyReading) {
         let mut state = self.0.lock();
-        if reading.age > state.steady_at(now).age {
+        let own = state.steady_at(now);
+        if own.age.abs_diff(reading.age) <= BEGUN_TOGETHER {
+            let (origin_ns, age) = (own.origin_ns.min(reading.origin_ns), own.age.max(reading.age));
+            state.steady = (now, SteadyReading { origin_ns, age });
+        } else if reading.age > own.age {
             state.steady = (now, reading);
         }
     }
@@ -149,6 +156,18 @@ mod tests {
                 assert!(!clock.is_in_doubt(now + STEP_DOUBTED));
             }
         }
+    }
+
+    #[test]
+    fn members_that_start_together_agree_although_readings_arrive_late() {
+        let begun = Instant::now();
+        let clocks = [(0, HOUR), (20, 0), (40, SECOND)]
+            .map(|(start_ms, ahead)| ClusterClock::new(begun + Duration::from_millis(start_ms), BEGUN + ahead));
+        let (sent, arrived) = (begun + Duration::from_secs(1), begun + Duration::from_millis(1_300));
+        for reading in clocks.each_ref().map(|clock| clock.steady_reading(sent)) {
+            clocks.iter().for_each(|clock| clock.follow_steady(arrived, reading));
+        }
+        assert_eq!(clocks.map(|clock| clock.steady_reading(arrived).origin_ns), [BEGUN; 3]);
     }
 
     /// The wall clocks were corrected while the first member ran. The second one starts later.

@@ -226,9 +226,11 @@ impl Link {
             if probe.unix_microseconds != 0 {
                 self.compare_clocks(probe.unix_microseconds, took);
             }
-            let origin_ns = probe.steady_origin_microseconds.saturating_mul(1_000);
-            let age = Duration::from_micros(probe.steady_age_microseconds);
-            self.cluster_clock.follow_steady(Instant::now(), SteadyReading { origin_ns, age });
+            if probe.steady_origin_microseconds != 0 {
+                let origin_ns = probe.steady_origin_microseconds.saturating_mul(1_000);
+                let age = Duration::from_micros(probe.steady_age_microseconds);
+                self.cluster_clock.follow_steady(Instant::now(), SteadyReading { origin_ns, age });
+            }
         }
     }
 
