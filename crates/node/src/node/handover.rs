@@ -87,9 +87,10 @@ impl Node {
         MemberReport { applied: self.applied, stalled, lease_copy: self.leases.copy.name() }
     }
 
-    /// Whether a follower has replied within an election timeout.
-    fn is_heard(&self, id: u64) -> bool {
-        let is_recent = |follower: &Follower| self.ticks <= follower.tick + self.config.election_ticks as u64;
+    /// Whether a follower has replied within so many election timeouts.
+    fn is_heard(&self, id: u64, timeouts: u64) -> bool {
+        let ticks = timeouts * self.config.election_ticks as u64;
+        let is_recent = |follower: &Follower| self.ticks < follower.tick + ticks;
         self.consensus.is_active(id) || self.handover.followers.get(&id).is_some_and(is_recent)
     }
 
@@ -102,7 +103,7 @@ impl Node {
         let candidates = self.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
             let applied = self.handover.report_of(id).map(|report| report.applied);
-            (self.is_heard(id), applied, self.consensus.matched(id), Reverse(id))
+            (self.is_heard(id, 1), applied, self.consensus.matched(id), Reverse(id))
         })
     }
 
@@ -119,8 +120,10 @@ impl Node {
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        let extensions_max = if has_caught_up { EXTENSIONS_MAX } else { CATCH_UP_EXTENSIONS_MAX };
-        if is_given_up && self.handover.extensions < extensions_max && self.is_heard(to) && self.may_succeed(to) {
+        // A candidate is silent until its vote is durable, which may take the end of one sync and another.
+        let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
+        let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
+        if is_given_up && self.handover.extensions < extensions_max && is_coming {
             self.handover.extensions += 1;
             self.consensus.transfer_leader(to);
         }

@@ -120,7 +120,7 @@ fn a_stalled_leader_passes_over_a_member_that_is_stalled_too() {
     }
 }
 
-/// The successor needs two syncs to catch up and a third for its vote, together more than two election timeouts.
+/// The successor needs two syncs to catch up, and is then silent for two more until its vote is durable.
 #[test]
 fn a_transfer_waits_for_the_vote_of_a_slow_successor() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -132,8 +132,8 @@ fn a_transfer_waits_for_the_vote_of_a_slow_successor() {
 
     cluster.input(1, Input::TransferLeader { to: 2 });
     cluster.input(1, Input::Propose(vec![put(3, 10)]));
-    for _ in 0..3 {
-        ticks_without(&mut cluster, 8, &[2], Part::Disk);
+    for ticks in [8, 8, 16] {
+        ticks_without(&mut cluster, ticks, &[2], Part::Disk);
         cluster.persist_one(2);
     }
     cluster.settle();
