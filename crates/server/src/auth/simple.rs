@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngCore;
 use ring::hmac;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Bytes of a token key.
@@ -32,6 +33,8 @@ const CLUSTER_TIME_BYTES: usize = 8 + 8;
 pub(crate) struct SimpleTokens {
     ttl: Duration,
     sessions: Mutex<Sessions>,
+    /// The origin of the steady clock by which the sessions were admitted; 0: there was none yet.
+    origin_ms: AtomicU64,
 }
 
 /// What a token's first part says, whether its seal is good or not.
@@ -56,7 +59,7 @@ impl Body<'_> {
 impl SimpleTokens {
     /// Tokens that live for `ttl` after each use.
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self { ttl, sessions: Mutex::default() }
+        Self { ttl, sessions: Mutex::default(), origin_ms: AtomicU64::new(0) }
     }
 
     /// A new token for a user whose password was checked at an auth revision.
@@ -79,8 +82,19 @@ impl SimpleTokens {
         token
     }
 
+    /// A member that starts cut off judges tokens by its own wall clock. It judges them again when it gets the cluster's clock.
+    fn follow_clock(&self, now: Moment) {
+        if let Some(ClusterTime { origin_ms, .. }) = now.cluster
+            && self.origin_ms.load(Ordering::Relaxed) != origin_ms
+            && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
+        {
+            *self.sessions.lock() = Sessions::default();
+        }
+    }
+
     /// What a good token says; `None`: forged, or over.
     pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: Moment) -> Option<Session> {
+        self.follow_clock(now);
         let known = self.sessions.lock().find(key, token, now.steady, Use::Renews(self.ttl));
         if known.is_some() {
             return known;
@@ -219,6 +233,18 @@ mod tests {
             assert!(is_good(issued, Moment { cluster: restarted, ..at(299) }));
             assert!(!is_good(issued, Moment { cluster: restarted, ..at(300) }));
         }
+    }
+
+    #[test]
+    fn a_token_that_a_wrong_clock_admitted_ends_when_the_member_rejoins() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
+        let restarted = SimpleTokens::new(TTL);
+        let alone =
+            Moment { wall_ms: at(0).wall_ms, cluster: Some(ClusterTime { origin_ms: 8, age_ms: 0 }), ..at(900) };
+        assert!(restarted.check(&key, token.as_bytes(), alone).is_some());
+        assert_eq!(restarted.check(&key, token.as_bytes(), at(901)), None);
     }
 
     #[test]
