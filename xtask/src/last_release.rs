@@ -5,7 +5,6 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::go::test_bin;
 use crate::run::{cargo, required, root, target_dir};
 
 /// The commit of the last release. Change it with each release.
@@ -13,7 +12,7 @@ const COMMIT: &str = "286ceb7";
 
 /// Its server, under etcd's name.
 pub(crate) fn program() -> PathBuf {
-    test_bin().join(COMMIT).join("etcd")
+    target_dir().join("last-release").join(COMMIT).join("etcd")
 }
 
 /// Whether this checkout has the history.
