@@ -399,7 +399,7 @@ impl Backend {
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// What remains of a lease, ms, as the leader knows it; `None`: no such lease.
+    /// The time that a lease has left, ms, as the leader knows it; `None`: no such lease.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, false, Urgency::Awaited).await
     }

@@ -37,7 +37,7 @@ struct State {
     v2: Option<Reading>,
 }
 
-/// What a clock showed at a moment, ns since 1970.
+/// A clock's reading at a moment, ns since 1970.
 #[derive(Clone, Copy, Debug)]
 struct Reading(Instant, i64);
 

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 /// How often the members are looked at while the level is low.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the leader waits for a member that has never run. One that starts later with an older release is refused.
+/// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs until the cluster has the newest level.

@@ -1,6 +1,6 @@
 //! One connection over which frames go to a peer, with its bounded queue.
 //!
-//! What the node's turn left in the queue is written at its end as far as the socket takes it at once; a task writes the rest.
+//! At the end of its turn the node writes as much of the queue as the socket takes at once; a task writes the rest.
 //! Invariants: bytes leave in the order of the queue, by one writer at a time (`is_task_writing`, and the lock). A connection that
 //! carries nothing ends, even if TCP finds it healthy, as it does behind a proxy.
 
@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 pub(super) const QUEUE_FRAMES_MAX: usize = 8_192;
 /// Bytes that wait in one lane at the most, unless one message alone is longer.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// What waits is written by the node's thread up to this length: copying more would take it too long.
+/// The node's thread writes a queue of up to this length itself: copying more would take it too long.
 const DIRECT_BYTES_MAX: usize = 64 << 10;
 
 /// The byte by which a receiver says that bytes arrive, and how often it does at the most.

@@ -60,7 +60,7 @@ struct State {
     was_connected: bool,
     /// Since when the connection to the peer stands; `None`: it does not.
     active_since: Option<Instant>,
-    /// What the peer said of itself on that connection.
+    /// The release that the peer named on that connection.
     release: Option<Release>,
     /// When a probe or its answer came last, or a connection.
     heard: Option<Instant>,

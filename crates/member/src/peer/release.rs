@@ -1,4 +1,4 @@
-//! What a peer says about its release when a connection begins.
+//! The release that a peer names when a connection begins.
 
 use super::lane::Receipts;
 use super::{LEVEL_HEADER, VERSION_HEADER};

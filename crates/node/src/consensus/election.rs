@@ -14,7 +14,7 @@ const STAGGER_TICKS: usize = 2;
 /// No member waits for so many election timeouts.
 pub(super) const TIMEOUTS_MAX: usize = 3;
 
-/// What a member remembers of elections.
+/// A member's memory of elections.
 pub(super) struct Election {
     random: StdRng,
     /// Role and term for which the jitter was drawn last, and that jitter in ticks.

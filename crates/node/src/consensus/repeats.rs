@@ -44,7 +44,7 @@ impl Repeats {
         }
     }
 
-    /// What was on its way to this follower has arrived or is lost.
+    /// The appends that were on their way to this follower have arrived or are lost.
     pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

@@ -166,7 +166,7 @@ impl LeaseLeader {
 
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
-            // Another member may have told a client of a committed change already. One that is not committed comes after this.
+            // Another member may have told a client of a committed change already. An uncommitted change comes after this.
             let is_changed = self.changing.range((id, 0)..=(id, commit)).next().is_some();
             if is_changed || (renews && self.expiring.contains(&id)) {
                 self.blocked.push((asker, request));

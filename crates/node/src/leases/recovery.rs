@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_MAX: u64 = 16;
 
-/// What is still wanted of one voter.
+/// The next page that is wanted of one voter.
 #[derive(Debug)]
 struct Wanted {
     first_id: i64,

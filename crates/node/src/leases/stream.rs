@@ -8,7 +8,7 @@ use quorate_proto::quoratepb::{LeaseUpdate, LeaseUpdateAck};
 /// Changes that may be on their way to a follower before the leader waits for its acknowledgement.
 const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 
-/// What one follower was sent and has acknowledged.
+/// The updates that one follower was sent and has acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) copy: u64,
