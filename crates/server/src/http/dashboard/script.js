@@ -2,7 +2,7 @@
 const INTERVAL_MS = 2000, CALL_LIMIT_MS = 5000, LOOK_WAIT_MS = 1500, RETRY_MS = 1000;
 const CHILDREN_MAX = 200, VERSIONS_MAX = 50, LEASES_MAX = 50, CHANGES_MAX = 200, VALUE_BYTES_MAX = 4096, HISTORY_BYTES_MAX = 4 << 20;
 const RANGES = { 5: "5 min", 15: "15 min", 60: "1 h" };
-const QUOTA_WARNING = 0.8, READ_MS = 1000;
+const QUOTA_WARNING = 0.8, READ_MS = 1000, RECENT_SECONDS = 3 * INTERVAL_MS / 1000;
 const $ = id => document.getElementById(id);
 const delay = milliseconds => new Promise(done => setTimeout(done, milliseconds));
 
@@ -153,35 +153,145 @@ function route() {
 // On narrow screens the panel of a key is below the list.
 const showPanel = () => $("key").scrollIntoView({ block: matchMedia("(max-width: 800px)").matches ? "start" : "nearest" });
 
+// ---- who answers at an address
+//
+// An advertised URL may lead the browser to another cluster, and a tunnel may be moved while the page is open. IDs do not tell
+// clusters apart, because equal peer URLs give equal IDs. So the page recognises processes, by their metrics, which need no
+// token. The first process at the page's own address defines the cluster. Every other process must agree with a known one.
+
+class Stranger extends Error {}
+// A "base" is the page's own address, "", or a client URL. `homeId` is the member that last answered at "".
+let homeId = "", clusterId = "", isHomeStrange = false;
+const members = new Map(), failing = new Set();
+// The known processes, each with its last look. A process that is not `isSettled` is compared again at every look.
+const processes = new Map();
+
+const isLoopback = ({ hostname }) => /^(127(\.\d+){3}|0\.0\.0\.0|\[::1?\]|\[::ffff:7f\w\w:\w+\]|(.+\.)?localhost\.?)$/.test(hostname);
+const urlsOf = member => (member?.clientURLs || []).filter(url => /^https?:/.test(url) && URL.canParse(url)).map(url => new URL(url));
+// The client URLs that are worth a look. A loopback URL means nothing to a browser on another machine or behind a tunnel, and
+// a token from an https page must not travel in plain text.
+function basesOf(member) {
+  const isLocal = isLoopback(location) && urlsOf(members.get(homeId)?.member).some(url => isLoopback(url) && url.port === location.port);
+  const usable = urlsOf(member).filter(url => (isLocal || !isLoopback(url)) && (url.protocol === "https:" || location.protocol === "http:"));
+  return usable.map(url => url.origin === location.origin ? "" : url.origin);
+}
+// The addresses at which members were recognised, the ones that failed last behind all others.
+function bases() {
+  const all = new Set(["", ...[...members.values()].map(seen => seen.base || "")]);
+  return [...all].sort((one, other) => failing.has(one) - failing.has(other));
+}
+
+// A redirect would take a request to an address that the page has not checked.
+const request = (url, options) => fetch(url, { redirect: "error", cache: "no-store", signal: AbortSignal.timeout(CALL_LIMIT_MS), ...options });
+async function readLook(base) {
+  const response = await request(`${base}/metrics`);
+  if (!response.ok) throw new Error(response.statusText);
+  const metrics = parseMetrics(await response.text()), { id, sums } = metrics;
+  return {
+    metrics, id, at: Date.now() / 1000, process: `${id} ${sums.process_start_time_seconds}`, digest: sums.quorate_state_digest,
+    term: sums.quorate_raft_term, applied: sums.etcd_server_proposals_applied_total, lastIndex: sums.quorate_raft_last_index,
+  };
+}
+// A new look at a known process of another member, at the page's own address if possible.
+async function witnessOf(look) {
+  const isWitness = other => processes.has(other.process) && other.id !== look.id;
+
+  // A load balancer at the page's own address may offer the members in turn.
+  for (let tries = 0; tries <= look.metrics.peers.size; tries++) {
+    const other = await readLook("").catch(() => undefined);
+    if (!other) break;
+    if (isWitness(other)) return other;
+  }
+
+  const others = bases().filter(Boolean).map(base => readLook(base).then(other => isWitness(other) ? other : Promise.reject()));
+  return Promise.any(others).catch(() => undefined);
+}
+// Two members of one cluster are connected and in the same term, their logs end at the same place, and equal applied indexes
+// mean equal data. The looks at the witness before and after `look` allow for writes in between.
+function agrees(before, look, after) {
+  return look.metrics.peers.has(hex(after.id)) && after.metrics.peers.has(hex(look.id)) && look.term === after.term
+    && look.at - before.at < RECENT_SECONDS && before.applied <= look.lastIndex && look.applied <= after.lastIndex
+    && [before, after].every(({ applied, digest }) => applied !== look.applied || digest === look.digest);
+}
+// Without a witness, only unchanged data tells a member from a server of another cluster. All empty stores have the digest 0.
+function continues(last, look) {
+  return (look.id === last.id || members.has(look.id)) && look.digest > 0 && look.digest === last.digest && look.applied >= last.applied;
+}
+// `earlier` is what `processes` held before the look began.
+async function recognise(base, look, earlier) {
+  const isHome = base === "", accept = isSettled => Boolean(processes.set(look.process, { look, isSettled }));
+  if (!look.id || look.digest === undefined) return false;
+  if (processes.get(look.process)?.isSettled || (isHome && !processes.size)) return accept(true);
+
+  const after = await witnessOf(look);
+  if (after) {
+    const witness = earlier.get(after.process);
+    if (processes.has(after.process)) processes.set(after.process, { ...processes.get(after.process), look: after });
+    // Agreement on an empty store proves little, so such a process stays under comparison.
+    if (witness && agrees(witness.look, look, after)) return accept(isHome || (witness.isSettled && look.digest > 0));
+    if (!processes.get(look.process)?.isSettled) processes.delete(look.process);
+    return processes.has(look.process);
+  }
+
+  if (processes.has(look.process)) return accept(processes.get(look.process).isSettled);
+  return isHome && [...processes.values()].some(known => continues(known.look, look)) && accept(true);
+}
+// Looks at an address, and fails unless a process of this cluster answers there.
+async function identify(base) {
+  const earlier = new Map(processes);
+  const look = await readLook(base).catch(error => {
+    if (base === "") isHomeStrange = false;
+    throw error;
+  });
+  const isKnown = await recognise(base, look, earlier);
+  if (base === "") isHomeStrange = !isKnown;
+  if (!isKnown) throw new Stranger();
+  if (base === "") homeId = look.id;
+  return look;
+}
+// Every call begins with this check, because the process at an address can change at any time. Concurrent calls share one.
+const checks = new Map();
+function check(base) {
+  if (!checks.has(base)) checks.set(base, identify(base).finally(() => checks.delete(base)));
+  return checks.get(base);
+}
+// Catches most changes between a check and its call.
+function checkHeader(header) {
+  clusterId ||= header?.cluster_id;
+  if (header?.cluster_id && header.cluster_id !== clusterId) throw new Stranger();
+}
+
 // ---- calls
 
 class Refused extends Error {}
-let token = "", lastUser = "", needsLogin = false;
-// The member that served this page is asked at the page's own address, "". The others are asked at their client URLs.
-let homeId = "", answering = "";
-const members = new Map(), failing = new Set();
-// Addresses of the cluster, the ones that failed last behind all others.
-function bases() {
-  const others = [...members.values()].filter(seen => seen.member.ID !== homeId).flatMap(seen => seen.urls);
-  return ["", ...others].sort((one, other) => failing.has(one) - failing.has(other));
-}
+let token = "", lastUser = "", needsLogin = false, answering = "";
+const authorization = () => token ? { Authorization: token } : {};
+// The caller of `post` and `ask` checks the address first.
 function post(base, path, body, signal) {
-  const headers = { "Content-Type": "application/json" };
-  if (token) headers.Authorization = token;
-  return fetch(base + path, { method: "POST", headers, body: JSON.stringify(body), signal });
+  const headers = { "Content-Type": "application/json", ...authorization() };
+  return request(base + path, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 async function ask(base, path, body) {
   const response = await post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS)), answer = await response.json();
   if (!response.ok) throw new Refused(answer.message || response.statusText);
-  if (!base && answer.header) homeId = answer.header.member_id;
+  checkHeader(answer.header);
   return answer;
 }
+// Passwords and changes cannot be taken back, so they go only to the address that the user chose.
+async function askHome(path, body) {
+  await check("").catch(error => {
+    throw new Refused(`Not sent. ${error instanceof Stranger ? STRANGE_HOME : "The member at this page's address does not answer. Open the dashboard of another member."}`);
+  });
+  return ask("", path, body);
+}
+const STRANGE_HOME = "The server at this page's address restarted or was replaced, and the page cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
 const isLoginRefusal = error => /user name is empty|invalid auth token|revision of auth store is old/.test(error.message);
-// Asks the members in turn until one answers. Only for calls that may be repeated.
+// Asks the members in turn until one answers. Only for calls that read.
 async function call(path, body) {
   let failure;
   for (const base of bases()) {
     try {
+      await check(base);
       const answer = await ask(base, path, body);
       failing.delete(base);
       answering = answer.header?.member_id || answering;
@@ -201,6 +311,7 @@ async function call(path, body) {
 }
 function reason(error) {
   if (/permission denied/.test(error.message)) return "Permission denied. The roles of this user do not allow this.";
+  if (error instanceof Stranger) return "The page cannot confirm that the server that answers belongs to this cluster.";
   if (error.name === "TimeoutError") return "The cluster does not answer in time.";
   return error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No member answers.";
 }
@@ -231,7 +342,7 @@ $("login-form").onsubmit = async event => {
   $("login-password").value = "";
   say("login-failure", "");
   try {
-    token = (await call("/v3/auth/authenticate", { name, password })).token;
+    token = (await askHome("/v3/auth/authenticate", { name, password })).token;
     needsLogin = false;
     // After an expired login, the same user finds unsaved texts again.
     if (name !== lastUser) edits.clear();
@@ -256,7 +367,7 @@ $("logout").onclick = () => {
 
 const LINE = /^([a-zA-Z_:][\w:]*)(?:\{(.*)\})? (\S+)$/;
 function parseMetrics(text) {
-  const found = { sums: {}, buckets: {}, peers: new Set(), version: "" };
+  const found = { sums: {}, buckets: {}, peers: new Set(), version: "", id: "" };
   for (const line of text.split("\n")) {
     const match = LINE.exec(line);
     if (!match) continue;
@@ -267,6 +378,7 @@ function parseMetrics(text) {
     } else {
       found.sums[name] = (found.sums[name] || 0) + Number(value);
       if (name === "quorate_build_info") found.version = /version="([^"]+)"/.exec(labels)[1];
+      if (name === "etcd_server_id") found.id = String(BigInt(`0x${/server_id="(\w+)"/.exec(labels)[1]}`));
       if (name === "etcd_network_active_peers" && value === "1") found.peers.add(/Remote="([^"]+)"/.exec(labels)[1]);
       if (name === "grpc_server_handled_total" && !labels.includes('grpc_code="OK"')) found.sums.failed = (found.sums.failed || 0) + Number(value);
     }
@@ -300,7 +412,9 @@ function sampleOf(before, after) {
 }
 // Each member keeps an hour of measurements, so that a reload loses none. They also fill the gap after a pause of this page.
 async function loadHistory(seen, base) {
-  const response = await fetch(`${base}/dashboard/history`, { signal: AbortSignal.timeout(CALL_LIMIT_MS) });
+  const response = await request(`${base}/dashboard/history`, { headers: authorization() });
+  // The next look asks again. If the token has expired, the next call shows the login form.
+  seen.lacksHistory = response.status === 401;
   if (!response.ok) return;
   const { interval_seconds: interval, columns, rows } = await response.json();
   if (!rows.length) return;
@@ -425,25 +539,28 @@ async function lookAt(seen) {
   if (seen.isAsked) return;
   seen.isAsked = true;
   let failure = "unreachable";
-  const { ID } = seen.member, own = ID === homeId ? ["", ...seen.urls] : seen.urls;
-  for (const base of own) {
+  const { ID } = seen.member, urls = basesOf(seen.member).sort((one, other) => (other === seen.base) - (one === seen.base));
+  for (const base of new Set(ID === homeId ? ["", ...urls] : urls)) {
     try {
+      const look = await check(base), { last } = seen;
+      if (look.id !== ID) continue;
       const status = await ask(base, "/v3/maintenance/status", {});
       if (status.header.member_id !== ID) continue;
-      const response = await fetch(`${base}/metrics`, { signal: AbortSignal.timeout(CALL_LIMIT_MS) });
-      const metrics = response.ok ? parseMetrics(await response.text()) : undefined, look = { metrics, at: Date.now() / 1000 }, { last } = seen;
-      const sample = metrics && last?.metrics && sampleOf(last, look);
+
+      const sample = last && sampleOf(last, look);
       if (sample) seen.samples.push(sample);
-      if (metrics && !(look.at - last?.at < 3 * INTERVAL_MS / 1000)) await loadHistory(seen, base).catch(() => {});
+      if (seen.lacksHistory || !(look.at - last?.at < RECENT_SECONDS)) await check(base).then(() => loadHistory(seen, base)).catch(() => {});
       seen.samples = seen.samples.filter(sample => sample.to > look.at - 3700);
-      Object.assign(seen, { status, last: look, failure: "", lostAt: undefined, isAsked: false });
+      Object.assign(seen, { base, status, last: look, failure: "", lostAt: undefined, isAsked: false });
       failing.delete(base);
       return;
     } catch (error) {
       failing.add(base);
-      if (error instanceof Refused) failure = isLoginRefusal(error) ? "login needed" : error.message;
+      if (error instanceof Stranger && base === (seen.base ?? base)) failure = "not confirmed";
       if (error.name === "TimeoutError") failure = "does not answer";
-      if (failure !== "unreachable") break;
+      if (error instanceof Refused) failure = isLoginRefusal(error) ? "login needed" : error.message;
+      // A member that refuses or hangs does so at its other URLs, too.
+      if (error instanceof Refused || (error.name === "TimeoutError" && base === seen.base)) break;
     }
   }
   Object.assign(seen, { status: undefined, failure, lostAt: seen.lostAt || new Date(), isAsked: false });
@@ -452,13 +569,13 @@ const nameOf = id => members.get(id)?.member.name || hex(id);
 function stateOf(seen, leader) {
   const { member, status, failure } = seen;
   if (!member.name && !status) return ["not started", "warn"];
-  if (seen.isElsewhere) return ["runs; no page at its URLs", "good"];
+  if (seen.isElsewhere) return [failure === "unreachable" ? "runs; no page at its URLs" : "runs; URLs not confirmed", "good"];
   if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
   if (status.isLearner) return ["learner", "warn"];
   return member.ID === leader ? ["leader", "leader"] : ["follower", "good"];
 }
-const quotaOf = ({ status, last }) => Number(last?.metrics?.sums.etcd_server_quota_backend_bytes || status?.dbSizeQuota || 0);
-const inUse = ({ status, last }) => Number(last?.metrics?.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);
+const quotaOf = ({ status, last }) => Number(last?.metrics.sums.etcd_server_quota_backend_bytes || status?.dbSizeQuota || 0);
+const inUse = ({ status, last }) => Number(last?.metrics.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);
 function dataCell(seen) {
   const used = inUse(seen), quota = quotaOf(seen);
   if (!(quota > 0 && quota < 2 ** 60)) return [size(used), small("no quota"), ""];
@@ -466,7 +583,7 @@ function dataCell(seen) {
   return [`${size(used)} of ${size(quota)}`, meter, ""];
 }
 function memberRow(seen, leader, newest) {
-  const { member, status, last, lostAt } = seen, [state, tone] = stateOf(seen, leader), sums = last?.metrics?.sums, sample = seen.samples.at(-1);
+  const { member, status, last, lostAt } = seen, [state, tone] = stateOf(seen, leader), sums = last?.metrics.sums, sample = seen.samples.at(-1);
   const name = [member.name || "-", small((member.clientURLs || []).join(" ")), ""], id = element("code", {}, hex(member.ID));
   const pill = [element("span", { className: `pill ${tone}` }, state), ...(lostAt && tone === "bad" ? [small(`since ${clock(lostAt)}`)] : []), ""];
   if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
@@ -478,14 +595,18 @@ function memberRow(seen, leader, newest) {
     [sample ? sample.requests.toFixed(1) : "-", ...(sample?.failed >= .05 ? [small(`${sample.failed.toFixed(1)} failed`)] : []), "number"],
     [sums ? count(sums.etcd_debugging_mvcc_watcher_total) : "-", ...(slow ? [element("small", { className: "slow" }, `${count(slow)} slow`)] : []), "number"],
     [sums?.process_start_time_seconds ? duration(Date.now() / 1000 - sums.process_start_time_seconds) : "-", "number"],
-    [last?.metrics?.version || "-", small(`API of etcd ${status.version}`), ""], id);
+    [last?.metrics.version || "-", small(`API of etcd ${status.version}`), ""], id);
   if (member.ID === leader) made.className = "lead";
   return made;
 }
 function showFacts(facts) {
   renew($("facts"), facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value))));
 }
-const GONE = { unreachable: "is unreachable", "does not answer": "does not answer" };
+const GONE = {
+  unreachable: "is unreachable",
+  "does not answer": "does not answer",
+  "not confirmed": "is not confirmed: the server at its URL is cut off, is catching up or belongs to another cluster",
+};
 const ALARMS = {
   NOSPACE: "The storage quota is used up. The cluster refuses writes until space is free and the alarm is disarmed.",
   CORRUPT: "The member's data differs from the data of other members.",
@@ -503,7 +624,7 @@ function showState(text, tone) {
 function takeMembers(listed) {
   for (const member of listed) {
     const seen = members.get(member.ID) || { samples: [] };
-    members.set(member.ID, Object.assign(seen, { member, urls: (member.clientURLs || []).map(url => url.replace(/\/$/, "")) }));
+    members.set(member.ID, Object.assign(seen, { member }));
   }
   for (const id of members.keys()) if (!listed.some(member => member.ID === id)) members.delete(id);
 }
@@ -529,9 +650,12 @@ async function tick() {
 function showCluster() {
   const all = [...members.values()].sort((one, other) => (one.member.name || "").localeCompare(other.member.name || "", "en", { numeric: true }));
   const known = all.filter(seen => seen.status), highest = figure => Math.max(0, ...known.map(figure));
-  const peers = new Set(known.flatMap(seen => [...seen.last.metrics?.peers || []]));
-  // Other members may reach a member whose client URLs serve gRPC only (--listen-client-http-urls).
-  for (const seen of all) seen.isElsewhere = seen.failure === "unreachable" && !seen.last && peers.has(hex(seen.member.ID));
+  // The member at the page's own address has the last word on which members run.
+  const home = known.find(seen => seen.base === ""), peers = new Set((home ? [home] : known).flatMap(seen => [...seen.last.metrics.peers]));
+  const isLinked = seen => peers.has(hex(seen.member.ID));
+  // Other members may reach a member whose client URLs serve gRPC only (--listen-client-http-urls) or lead the browser elsewhere.
+  for (const seen of all) seen.isElsewhere = ["unreachable", "not confirmed"].includes(seen.failure) && !seen.last && isLinked(seen);
+  for (const seen of all) if (seen.isElsewhere) seen.lostAt = undefined;
   const term = highest(({ status }) => Number(status.raftTerm));
   const leader = known.find(({ status }) => Number(status.raftTerm) === term && status.leader && status.leader !== "0")?.status.leader;
   const revision = highest(({ status }) => Number(status.header.revision));
@@ -540,19 +664,22 @@ function showCluster() {
   drawCharts();
   if (!known.length) {
     showState("no connection", "bad");
-    say("failure", "No member answers. The page keeps trying.");
+    say("failure", isHomeStrange ? STRANGE_HOME : "No member answers. The page keeps trying.");
     say("warnings", "");
     return;
   }
   showFacts([["Leader", leader ? nameOf(leader) : "none"], ["Term", count(term)], ["Revision", count(revision)],
-    ["Keys", count(highest(({ last }) => last.metrics?.sums.etcd_debugging_mvcc_keys_total || 0))],
-    ["Leases", count(highest(({ last }) => last.metrics?.sums.quorate_leases || 0))], ["Cluster ID", element("code", {}, hex(known[0].status.header.cluster_id))]]);
+    ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
+    ["Leases", count(highest(({ last }) => last.metrics.sums.quorate_leases || 0))], ["Cluster ID", element("code", {}, hex(known[0].status.header.cluster_id))]]);
   const away = all.filter(seen => seen.failure && !seen.isElsewhere), alarms = alarmsOf(known);
   say("alarms", alarms.join("\n"));
   const warnings = away.map(({ member, failure }) => {
-    const served = member.ID === homeId && answering !== homeId ? ` It served this page. The page reads from member ${nameOf(answering)} instead.` : "";
+    const served = member.ID === homeId && answering !== homeId ? ` It served this page. The page reads from member ${nameOf(answering)} instead. To change keys, open that member's dashboard.` : "";
     return `Member ${nameOf(member.ID)} ${GONE[failure] || `refuses this page: ${failure}`}.${served}`;
   });
+  const unlinked = home ? known.filter(seen => seen.member.ID !== home.member.ID && !isLinked(seen)) : [];
+  for (const { member } of unlinked) warnings.push(`Member ${nameOf(home.member.ID)} has no connection to member ${nameOf(member.ID)}.`);
+  if (isHomeStrange) warnings.push(STRANGE_HOME);
   for (const seen of known) {
     const share = inUse(seen) / quotaOf(seen);
     if (share >= QUOTA_WARNING && share < Infinity) warnings.push(`Member ${seen.member.name} uses ${Math.floor(share * 100)}% of its storage quota.`);
@@ -561,7 +688,9 @@ function showCluster() {
   say("failure", leader ? "" : "The cluster has no leader. It refuses writes, and keys on this page may be out of date.");
   if (!leader) showState("no leader", "bad");
   else if (alarms.length) showState("alarm", "bad");
-  else if (away.length) showState(`${away.length} of ${all.length} not reachable`, "warn");
+  else if (away.length || unlinked.length) showState(`${away.length + unlinked.length} of ${all.length} not reachable`, "warn");
+  else if (isHomeStrange) showState("reload needed", "warn");
+  else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
   else showState("healthy", "good");
   if (watch && failing.has(watch.base)) watch.connection.abort();
   if (place.view === "leases") showLeases();
@@ -646,7 +775,9 @@ $("more").onclick = async () => {
 // The v2 tree, as far as users without a login may read it: v2 takes passwords only, and the page keeps none.
 async function nodeOfV2(path) {
   const names = path.split("/").filter(name => name).map(encodeURIComponent);
-  const response = await fetch(`${bases()[0]}/v2/keys/${names.join("/")}?sorted=true`, { credentials: "omit", signal: AbortSignal.timeout(CALL_LIMIT_MS) });
+  const [base] = bases();
+  await check(base);
+  const response = await request(`${base}/v2/keys/${names.join("/")}?sorted=true`, { credentials: "omit" });
   const answer = await response.json().catch(() => ({ message: "This member does not serve the v2 API." }));
   if (!response.ok) throw new Refused(response.status === 401 ? "The page cannot log in to the v2 API. Read these keys with etcdctl." : answer.message);
   return answer.node;
@@ -809,7 +940,7 @@ function conflict(kv) {
 }
 // Changes a key only if nobody changed it since the given revision; "0" stands for a key that does not exist.
 function change(key, revision, operation) {
-  return ask(bases()[0], "/v3/kv/txn", {
+  return askHome("/v3/kv/txn", {
     compare: [{ key: base64(key), target: "MOD", result: "EQUAL", mod_revision: revision }],
     success: [operation],
     failure: [{ request_range: { key: base64(key) } }],
@@ -936,6 +1067,7 @@ async function readChanges(mine) {
   mine.base = bases()[0];
   mine.connection = new AbortController();
   const create_request = { key: base64(mine.key), range_end: base64(mine.end), start_revision: mine.next || "0" };
+  await check(mine.base);
   const response = await post(mine.base, "/v3/watch", { create_request }, mine.connection.signal);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let text = "", isOpen = true; isOpen;) {
@@ -947,6 +1079,7 @@ async function readChanges(mine) {
     for (const line of lines.filter(Boolean)) {
       const { result, error, message } = JSON.parse(line);
       if (!result) throw new Refused(error?.message || message || "The cluster refused this watch.");
+      checkHeader(result.header);
       takeChanges(mine, result);
       if (result.canceled) return;
       say("watch-note", `Watching. The newest ${CHANGES_MAX} changes are kept.`);
