@@ -1,19 +1,19 @@
 package budgets
 
 import (
-	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/gorilla/websocket"
 	_ "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	_ "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 	"google.golang.org/genproto/googleapis/api/annotations"
-	"google.golang.org/grpc"
 	_ "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -27,6 +27,8 @@ import (
 const (
 	// requestBytes is what a request may have with the standard settings, less what stands around it.
 	requestBytes = 1_400_000
+	// socketBytes stays below the 64 KiB of a WebSocket message in JSON.
+	socketBytes = 45_000
 	// callers ask at the same time, and read nothing.
 	callers = 30
 	// watched is how long the neighbour is watched beside them.
@@ -40,14 +42,52 @@ var services = []protoreflect.FullName{
 }
 
 // TestEveryCallKeepsItsBudget makes every call of every service with the largest request of each kind that its message can be, from
-// clients that do not read the answers.
+// clients that do not read the answers. Half of the requests are compressed.
 func TestEveryCallKeepsItsBudget(t *testing.T) {
 	t.Parallel()
 	n := beside(t)
 	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
-		for what, request := range largest(method.Input()) {
-			n.within(name+" with "+what, func() { n.flood(method, request) })
+		for what, request := range largest(method.Input(), requestBytes) {
+			n.within(name+" with "+what, func() { n.flood(method, callers, request) })
 		}
+	})
+}
+
+// TestEveryCallThroughTheProxyKeepsItsBudget makes the same calls through the gRPC proxy, all requests of a method at once.
+func TestEveryCallThroughTheProxyKeepsItsBudget(t *testing.T) {
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	n := besideAt(t, t.Context(), s, s.StartProxy())
+	n.store("data", 20, requestBytes)
+	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
+		requests := slices.Collect(maps.Values(largest(method.Input(), requestBytes)))
+		n.within(name+" through the proxy", func() { n.flood(method, 4, requests...) })
+	})
+}
+
+// TestEveryCallOverWebSocketsKeepsItsBudget makes the same calls with the largest messages that a WebSocket takes.
+func TestEveryCallOverWebSocketsKeepsItsBudget(t *testing.T) {
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	n := besideAt(t, t.Context(), s, s)
+	n.store("data", 5, requestBytes)
+	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
+		if jsonPathOf(method) == "" {
+			return
+		}
+		n.within(name+" over WebSockets", func() {
+			for _, request := range largest(method.Input(), socketBytes) {
+				body, err := protojson.Marshal(request)
+				must(t, err)
+				for range 4 {
+					socket, _, err := websocket.DefaultDialer.Dial("ws://"+s.Endpoint()+jsonPathOf(method), nil)
+					must(t, err)
+					defer socket.Close()
+					must(t, socket.WriteMessage(websocket.TextMessage, body))
+				}
+			}
+			n.await(20)
+		})
 	})
 }
 
@@ -55,18 +95,19 @@ func TestEveryCallKeepsItsBudget(t *testing.T) {
 func TestEveryCallInJSONKeepsItsBudget(t *testing.T) {
 	t.Parallel()
 	n := beside(t)
+	// A build without optimisation takes about 30 ms to parse one of these bodies, and a put may wait for one from each connection.
+	connections := int(Setting(t, "BUDGET_JSON_CALLERS", 4))
 	paths := 0
 	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
-		rule, _ := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
-		if rule.GetPost() == "" {
+		if jsonPathOf(method) == "" {
 			return
 		}
 		paths++
-		for what, request := range largest(method.Input()) {
+		for what, request := range largest(method.Input(), requestBytes) {
 			body, err := protojson.Marshal(request)
-			Must(t, err)
-			head := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", rule.GetPost(), len(body))
-			n.within("JSON for "+name+" with "+what, func() { n.page(n.s.Endpoint(), callers, head+string(body), false) })
+			must(t, err)
+			head := fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n", jsonPathOf(method), len(body))
+			n.within("JSON for "+name+" with "+what, func() { n.page(n.s.Endpoint(), connections, head+string(body), false) })
 		}
 	})
 	if paths < 40 {
@@ -74,11 +115,21 @@ func TestEveryCallInJSONKeepsItsBudget(t *testing.T) {
 	}
 }
 
+func pathOf(method protoreflect.MethodDescriptor) string {
+	return fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
+}
+
+// jsonPathOf is empty for a method that the JSON API does not have.
+func jsonPathOf(method protoreflect.MethodDescriptor) string {
+	rule, _ := proto.GetExtension(method.Options(), annotations.E_Http).(*annotations.HttpRule)
+	return rule.GetPost()
+}
+
 func eachMethod(t *testing.T, try func(method protoreflect.MethodDescriptor, name string)) {
 	t.Helper()
 	for _, service := range services {
 		found, err := protoregistry.GlobalFiles.FindDescriptorByName(service)
-		Must(t, err)
+		must(t, err)
 		methods := found.(protoreflect.ServiceDescriptor).Methods()
 		for i := range methods.Len() {
 			try(methods.Get(i), fmt.Sprintf("%s.%s", service.Name(), methods.Get(i).Name()))
@@ -87,13 +138,13 @@ func eachMethod(t *testing.T, try func(method protoreflect.MethodDescriptor, nam
 }
 
 // largest gives requests that are large in one field each, and one that asks for all data if it names keys.
-func largest(message protoreflect.MessageDescriptor) map[string]*dynamicpb.Message {
+func largest(message protoreflect.MessageDescriptor, size int) map[string]*dynamicpb.Message {
 	requests := map[string]*dynamicpb.Message{"nothing": dynamicpb.NewMessage(message)}
 	fields := message.Fields()
 	for i := range fields.Len() {
 		field := fields.Get(i)
 		request := dynamicpb.NewMessage(message)
-		if filled(request, field) {
+		if filled(request, field, size) {
 			requests["much "+string(field.Name())] = request
 		}
 	}
@@ -108,14 +159,14 @@ func largest(message protoreflect.MessageDescriptor) map[string]*dynamicpb.Messa
 }
 
 // filled puts as much into a field as a request may have.
-func filled(request *dynamicpb.Message, field protoreflect.FieldDescriptor) bool {
-	text := strings.Repeat("x", requestBytes)
+func filled(request *dynamicpb.Message, field protoreflect.FieldDescriptor, size int) bool {
+	text := strings.Repeat("x", size)
 	switch {
 	case field.IsMap():
 		return false
 	case field.IsList():
 		list := request.Mutable(field).List()
-		for range requestBytes / 8 {
+		for range size / 8 {
 			switch field.Kind() {
 			case protoreflect.StringKind:
 				list.Append(protoreflect.ValueOfString("http:x"))
@@ -139,7 +190,7 @@ func filled(request *dynamicpb.Message, field protoreflect.FieldDescriptor) bool
 		inner := dynamicpb.NewMessage(field.Message())
 		fields := field.Message().Fields()
 		for i := range fields.Len() {
-			if filled(inner, fields.Get(i)) {
+			if filled(inner, fields.Get(i), size) {
 				request.Set(field, protoreflect.ValueOfMessage(inner))
 				return true
 			}
@@ -148,30 +199,16 @@ func filled(request *dynamicpb.Message, field protoreflect.FieldDescriptor) bool
 	return false
 }
 
-// encoded is a message that was encoded once, since that takes longer than the member's answer.
-type encoded struct{}
-
-func (encoded) Marshal(message any) ([]byte, error) { return message.([]byte), nil }
-func (encoded) Unmarshal([]byte, any) error         { return nil }
-func (encoded) Name() string                        { return "proto" }
-
-// flood makes a call many times, and takes no answer.
-func (n *neighbour) flood(method protoreflect.MethodDescriptor, request *dynamicpb.Message) {
+// flood makes a call many times with each request, every second time compressed, and takes no answer.
+func (n *neighbour) flood(method protoreflect.MethodDescriptor, count int, requests ...*dynamicpb.Message) {
 	conn := n.connect()
 	defer conn.Close()
-	ctx, cancel := context.WithCancel(n.t.Context())
-	defer cancel()
-	message, err := proto.Marshal(request)
-	Must(n.t, err)
-	path := fmt.Sprintf("/%s/%s", method.Parent().FullName(), method.Name())
-	for range callers {
-		stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, path, grpc.ForceCodec(encoded{}))
-		Must(n.t, err)
-		// A refusal before the end of the request is an answer, too.
-		if err := stream.SendMsg(message); err != nil && err != io.EOF {
-			n.t.Errorf("%s: %v", path, err)
+	for _, request := range requests {
+		plain := encode(n.t, request)
+		forms := []message{plain, compress(plain.bytes)(nil)}
+		for number := range count {
+			begin(n.t, n.ctx, conn, pathOf(method), forms[number%2]).CloseSend()
 		}
-		stream.CloseSend()
 	}
 	<-time.After(watched)
 }
@@ -188,10 +225,28 @@ func TestEveryPageKeepsItsBudget(t *testing.T) {
 	pages := []string{
 		"GET /v2/keys/?recursive=true", "GET /v2/keys/?recursive=true&quorum=true&sorted=true", "GET /v2/keys/?wait=true&recursive=true",
 		"GET /v2/members", "GET /v2/stats/store", "GET /v2/stats/self", "GET /metrics", "GET /health", "GET /readyz?verbose", "GET /livez",
-		"GET /version", "GET /dashboard", "GET /",
+		"GET /version", "GET /dashboard", "GET /dashboard/history", "GET /",
 	}
 	for _, page := range pages {
 		n.within(page, func() { n.page(n.s.Endpoint(), 200, page+" HTTP/1.1\r\nHost: x\r\n\r\n", false) })
+	}
+	long := strings.Repeat("x", 60_000)
+	n.within("v2 watchers with long keys", func() {
+		n.page(n.s.Endpoint(), 200, "GET /v2/keys/"+long+"?wait=true HTTP/1.1\r\nHost: x\r\n\r\n", false)
+	})
+	for _, field := range []string{"value", "prevValue", "ttl", "unknown"} {
+		form := field + "=" + strings.Repeat("1", requestBytes)
+		n.within("a v2 write with much "+field, func() {
+			n.page(n.s.Endpoint(), 4, fmt.Sprintf("PUT /v2/keys/%s HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n"+
+				"Content-Length: %d\r\n\r\n%s", long, len(form), form), false)
+		})
+	}
+	// Each call takes a lease of its own, so all but the first wait.
+	padded := fmt.Sprintf(`{"name":"bG9jaw==","unknown":"%s"}`, strings.Repeat("x", requestBytes))
+	for _, path := range []string{"/v3/lock/lock", "/v3/election/campaign"} {
+		n.within("padded JSON that waits at "+path, func() {
+			n.page(n.s.Endpoint(), 4, fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", path, len(padded), padded), false)
+		})
 	}
 	peers := n.s.PeerURL[strings.LastIndex(n.s.PeerURL, "/")+1:]
 	for _, page := range []string{"GET /members", "GET /version", "POST /raft", "POST /quorate/stream", "GET /nothing"} {
@@ -205,7 +260,7 @@ func (n *neighbour) page(address string, count int, request string, read bool) {
 	var connections []net.Conn
 	for range count {
 		connection, err := net.Dial("tcp", address)
-		Must(n.t, err)
+		must(n.t, err)
 		connections = append(connections, connection)
 		// A refusal before the end of the request is an answer, too.
 		if _, err := io.WriteString(connection, request); err != nil && read {
@@ -215,7 +270,7 @@ func (n *neighbour) page(address string, count int, request string, read bool) {
 	if read {
 		for _, connection := range connections {
 			answer, err := io.ReadAll(connection)
-			Must(n.t, err)
+			must(n.t, err)
 			if !slices.Contains([]string{"200", "201"}, strings.Fields(string(answer) + " . .")[1]) {
 				n.t.Fatalf("%.200s", answer)
 			}

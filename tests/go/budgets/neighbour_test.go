@@ -1,4 +1,4 @@
-// Package budgets has clients ask for as much as a request can, and measures what others notice of it.
+// Package budgets has clients ask for as much as a request can. It measures what others notice of it, and what the answers disclose.
 package budgets
 
 import (
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,119 +20,174 @@ import (
 )
 
 const (
-	// memoryMax is what docs/limits.md says that clients can make a member take beside its data.
-	memoryMax = 3 << 30
-	// waitMax is how long a small put may take beside anything, ms. It has room for a build without optimisation on a machine that runs
-	// other tests; a release on two idle cores keeps BUDGET_MS=500.
-	waitMax = 20_000
+	// memoryMax is what docs/limits.md lets clients make a process hold. The manual adds the data, and the three amounts below.
+	memoryMax = 2 << 30
+	// connectionBytes and callBytes are for each connection and open call, aheadBytes for what one connection may send ahead.
+	connectionBytes, callBytes, aheadBytes = 30_000, 3_000, 16 << 20
 	// keys and valueBytes make a store of 35 MB.
 	keys, valueBytes = 75_000, 470
 )
 
 // neighbour is a client that only ever writes one small key, one put after the other.
 type neighbour struct {
-	t       *testing.T
-	s       *Server
-	waitMax time.Duration
-
-	mutex   sync.Mutex
-	began   time.Time
-	slowest time.Duration
-	failure error
-	count   int
+	t *testing.T
+	// s is the member. All clients connect to door, which is the member or a proxy in front of it.
+	s, door *Server
+	// ctx carries root's token if authentication is on.
+	ctx   context.Context
+	waits *Waits
+	// memoryMax is the cap for each process.
+	memoryMax atomic.Int64
+	puts      atomic.Int64
+	failure   atomic.Pointer[error]
 }
 
 // beside starts a member with data, and a neighbour who writes until the test ends.
-func beside(t *testing.T, flags ...string) *neighbour {
+func beside(t *testing.T) *neighbour {
 	t.Helper()
-	s := Single(t, Programs(t).Server, flags...)
-	n := &neighbour{t: t, s: s, waitMax: time.Duration(Setting(t, "BUDGET_MS", waitMax)) * time.Millisecond}
+	s := Single(t, Programs(t).Server)
+	n := besideAt(t, t.Context(), s, s)
 	n.fill()
-	conn := n.connect()
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		for ctx.Err() == nil {
-			n.put(ctx, pb.NewKVClient(conn))
-		}
-	}()
-	t.Cleanup(func() {
-		cancel()
-		<-ended
-	})
 	return n
 }
 
-func (n *neighbour) put(ctx context.Context, kv pb.KVClient) {
-	n.mutex.Lock()
-	n.began = time.Now()
-	n.mutex.Unlock()
-	_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("neighbour"), Value: []byte("v")})
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	n.slowest = max(n.slowest, time.Since(n.began))
-	n.began = time.Time{}
-	n.count++
-	if err != nil && ctx.Err() == nil {
-		n.failure = err
+// besideAt starts a neighbour at a door of a member, and caps the memory of both.
+func besideAt(t *testing.T, ctx context.Context, s, door *Server) *neighbour {
+	t.Helper()
+	n := &neighbour{t: t, s: s, door: door, ctx: ctx}
+	processes := slices.Compact([]*Server{s, door})
+	n.waits = MeasureWaits(t, processes...)
+	// No test has more than 200 connections at a time, and few of them send much.
+	n.memoryMax.Store(memoryMax + 200*connectionBytes + 2_000*callBytes + 2*aheadBytes)
+	for _, process := range processes {
+		CapMemory(t, process, func() int { return int(n.memoryMax.Load()) })
+	}
+
+	kv := pb.NewKVClient(n.connect())
+	var writer sync.WaitGroup
+	writer.Go(func() {
+		for ctx.Err() == nil && !n.hasEnded() {
+			n.waits.During(func() {
+				if _, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("neighbour"), Value: []byte("v")}); err != nil {
+					n.failure.Store(&err)
+				}
+			})
+			n.puts.Add(1)
+		}
+	})
+	t.Cleanup(writer.Wait)
+	return n
+}
+
+// atEachDoor runs a test at a new member, and at a proxy in front of another one. prepare returns the neighbour's context.
+func atEachDoor(t *testing.T, prepare func(*testing.T, *Server) context.Context, test func(*testing.T, *neighbour)) {
+	for _, name := range []string{"member", "proxy"} {
+		t.Run(name, func(t *testing.T) {
+			s := Single(t, Programs(t).Server)
+			ctx, cancel := context.WithTimeout(prepare(t, s), 3*ReadyLimit)
+			defer cancel()
+			door := s
+			if name == "proxy" {
+				door = s.StartProxy()
+			}
+			test(t, besideAt(t, ctx, s, door))
+		})
 	}
 }
+
+func withoutUsers(t *testing.T, _ *Server) context.Context { return t.Context() }
+
+func (n *neighbour) hasEnded() bool { return n.s.Ended() || n.door.Ended() }
 
 // fill writes the keys, many at a time.
 func (n *neighbour) fill() {
 	n.t.Helper()
+	n.memoryMax.Add(keys * valueBytes)
 	kv := pb.NewKVClient(n.s.Conn())
 	for first := 0; first < keys; first += 100 {
 		txn := &pb.TxnRequest{}
 		for number := first; number < first+100; number++ {
 			txn.Success = append(txn.Success, putOp(key("data", number), valueBytes))
 		}
-		_, err := kv.Txn(n.t.Context(), txn)
-		Must(n.t, err)
+		_, err := kv.Txn(n.ctx, txn)
+		must(n.t, err)
 	}
 }
 
-// connect opens a connection of its own.
+// store writes large values below a prefix.
+func (n *neighbour) store(prefix string, count, size int) {
+	n.t.Helper()
+	n.memoryMax.Add(int64(count * size))
+	storeValues(n.t, n.ctx, n.s, prefix, count, size)
+}
+
+func storeValues(t *testing.T, ctx context.Context, s *Server, prefix string, count, size int) {
+	t.Helper()
+	value := make([]byte, size)
+	for number := range count {
+		_, err := pb.NewKVClient(s.Conn()).Put(ctx, &pb.PutRequest{Key: key(prefix, number), Value: value})
+		must(t, err)
+	}
+}
+
+// connect opens a connection of its own. Its windows do not grow, so an answer that the test does not read stays in the server.
 func (n *neighbour) connect() *grpc.ClientConn {
 	n.t.Helper()
-	conn, err := grpc.NewClient(n.s.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
-	Must(n.t, err)
+	conn, err := grpc.NewClient(n.door.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry(),
+		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithStaticConnWindowSize(16<<20))
+	must(n.t, err)
 	n.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
-// within runs something while the neighbour writes, and judges how long its slowest put took, one that still waits included.
-func (n *neighbour) within(what string, run func()) {
+// await waits until the neighbour has made more puts.
+func (n *neighbour) await(puts int64) {
 	n.t.Helper()
-	n.mutex.Lock()
-	n.slowest, n.failure, n.count = 0, nil, 0
-	n.mutex.Unlock()
-	began := time.Now()
-	run()
-	took := time.Since(began)
-	// What was asked for may go on when its client has gone.
-	Eventually(n.t, ReadyLimit, "two more puts beside "+what, func() error {
-		n.mutex.Lock()
-		defer n.mutex.Unlock()
-		if n.count < 2 {
-			return Wanted("%d puts; one waits since %s", n.count, time.Since(n.began))
+	goal := n.puts.Load() + puts
+	Eventually(n.t, 2*ReadyLimit, "the neighbour's puts", func() error {
+		if n.hasEnded() {
+			n.t.Fatal("the member or its proxy has ended")
+		}
+		if missing := goal - n.puts.Load(); missing > 0 {
+			return Wanted("%d more", missing)
 		}
 		return nil
 	})
-	n.mutex.Lock()
-	defer n.mutex.Unlock()
-	memory := n.s.MemoryPeak()
-	n.t.Logf("%-60s %8s; the slowest of %4d puts beside it %8s; memory %4d MiB",
-		what, took.Round(time.Millisecond), n.count, n.slowest.Round(time.Millisecond), memory>>20)
-	if n.failure != nil {
-		n.t.Errorf("%s: a put beside it: %v", what, n.failure)
+}
+
+// settle waits until memory stops growing. Calls that wait or are not read give no other sign that the server has taken them in.
+func (n *neighbour) settle() {
+	n.t.Helper()
+	for before, now := 0, n.memoryPeak(); now > before+1<<20; before, now = now, n.memoryPeak() {
+		n.await(50)
 	}
-	if n.slowest > n.waitMax {
-		n.t.Errorf("%s: a put beside it took %s", what, n.slowest)
+}
+
+func (n *neighbour) memoryPeak() int {
+	n.t.Helper()
+	if n.hasEnded() {
+		n.t.Fatal("the member or its proxy has ended")
 	}
-	if memory > memoryMax {
-		n.t.Errorf("%s: the member took %d MiB", what, memory>>20)
+	return max(n.s.MemoryPeak(), n.door.MemoryPeak())
+}
+
+// within runs something while the neighbour writes, and judges the most work that one of its puts waited for.
+func (n *neighbour) within(what string, run func()) {
+	n.t.Helper()
+	n.waits.Take()
+	began := time.Now()
+	run()
+	// A request may go on when its client has gone.
+	n.await(2)
+
+	work := n.waits.Take()
+	n.t.Logf("%-70s %8s; a put waited for %8s of work; memory %4d MiB",
+		what, time.Since(began).Round(time.Millisecond), work.Round(time.Millisecond), n.memoryPeak()>>20)
+	if failure := n.failure.Swap(nil); failure != nil {
+		n.t.Errorf("%s: a put beside it: %v", what, *failure)
+	}
+	if work > n.waits.Max {
+		n.t.Errorf("%s: a put beside it waited for %s of work, and the bound is %s", what, work, n.waits.Max)
 	}
 }
 

@@ -36,7 +36,8 @@ func apart(t *testing.T, s *Side) *grpc.ClientConn {
 	return conn
 }
 
-// neighbour is a second client that puts one value after the other. None may be refused; how long the slowest took is told.
+// neighbour is a second client that puts one value after the other. None may be refused, and none may wait for more work of
+// the member than docs/limits.md allows.
 func neighbour(t *testing.T, s *Side, what string, size int) (stop func()) {
 	kv := pb.NewKVClient(apart(t, s))
 	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
@@ -45,11 +46,14 @@ func neighbour(t *testing.T, s *Side, what string, size int) (stop func()) {
 	var slowest, when time.Duration
 	var ending atomic.Bool
 	begun := time.Now()
+	waits := MeasureWaits(t, s.Server)
 	request := &pb.PutRequest{Key: bytesOf("neighbour"), Value: make([]byte, size)}
 	wait.Go(func() {
 		for !ending.Load() {
 			began := time.Now()
-			if err := only(kv.Put(ctx, request)); err != nil {
+			var err error
+			waits.During(func() { err = only(kv.Put(ctx, request)) })
+			if err != nil {
 				t.Errorf("%s: put %d of %d bytes: %v", what, puts, size, err)
 				return
 			}
@@ -63,7 +67,11 @@ func neighbour(t *testing.T, s *Side, what string, size int) (stop func()) {
 		ending.Store(true)
 		wait.Wait()
 		cancel()
-		t.Logf("%s: %d puts of %d bytes beside it, the slowest took %s, after %s", what, puts, size, slowest, when)
+		work := waits.Take()
+		t.Logf("%s: %d puts of %d bytes beside it, the slowest took %s, after %s; most work %s", what, puts, size, slowest, when, work)
+		if work > waits.Max && OursIsQuorate(t) {
+			t.Errorf("%s: a put waited for %s of work, and the bound is %s", what, work, waits.Max)
+		}
 	}
 }
 
@@ -198,7 +206,7 @@ func TestCommandsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 
 // Pages over HTTP/1 that nobody takes wait within the same bound as all other answers.
 func TestPagesThatNobodyTakes(t *testing.T) {
-	// 1 GiB of answers, and what a member takes without them.
+	// The bound for untaken answers, and what a member takes without them.
 	const clients, memoryMax = 130, 1_500 << 20
 	s := bounded(t)
 	form := url.Values{"value": {strings.Repeat("v", 1_000_000)}}.Encode()
