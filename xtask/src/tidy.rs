@@ -35,7 +35,7 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("quorate-backup", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node"]),
     ("quorate-depot", &["quorate-backup"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
-    ("quorate-net", &["quorate-text", "quorate-proto", "quorate-store"]),
+    ("quorate-net", &["quorate-text", "quorate-proto"]),
     // A running member without its client port.
     (
         "quorate-member",

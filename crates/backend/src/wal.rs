@@ -328,7 +328,7 @@ fn batch_of(request: &Bytes) -> Option<Bytes> {
     let header = header.filter(|header| header.auth_revision != 0);
     let caller =
         header.map(|header| Caller { user: header.username, auth_revision: header.auth_revision, cluster: false });
-    let command = Command { id: 0, operation: Some(operation), caller };
+    let command = Command { id: 0, operation: Some(operation), caller, allowance: None };
     Some(CommandBatch { commands: vec![command] }.encode_to_vec().into())
 }
 

@@ -285,18 +285,17 @@ impl Backend {
         caller: Option<Caller>,
         operation: Operation,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + '_ {
-        self.propose_noted(NO_CONNECTION, None, caller, operation)
+        self.propose_noted(NO_CONNECTION, None, Command { id: 0, operation: Some(operation), caller, allowance: None })
     }
     /// As [`Self::propose`], on behalf of a client's connection. The command's id is in `noted` at once, if that is given, for [`Self::stages`].
     pub fn propose_noted<'a>(
         &'a self,
         connection: u32,
         noted: Option<&AtomicU64>,
-        caller: Option<Caller>,
-        operation: Operation,
+        command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
         // At once, so that the future does not hold the command.
-        let mut handed_on = self.hand_on(connection, noted, caller, operation);
+        let mut handed_on = self.hand_on(connection, noted, command);
         async move {
             // In place, since moving it would make the future larger.
             let outcome = match &mut handed_on {
@@ -321,17 +320,21 @@ impl Backend {
         &self,
         connection: u32,
         noted: Option<&AtomicU64>,
-        caller: Option<Caller>,
-        operation: Operation,
+        mut command: Command,
     ) -> Result<Awaited<'_>, CallError> {
         let parts = &self.inner.parts;
-        let needed = FeatureLevel::of(&operation);
+        let operation = command.operation.as_ref().expect("a member proposes only what it knows");
+        let needed = FeatureLevel::of(operation);
         if needed > parts.reader.feature_level() {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        let need = need(&operation);
-        let mut command = Command { id: 0, operation: Some(operation), caller };
+        // An older member would ignore the allowance, and apply what the others refuse.
+        if parts.reader.feature_level() < FeatureLevel::V0_3 {
+            command.allowance = None;
+        }
+
+        let need = need(operation);
         let (id, answer) = parts.waiting.enter_command(connection, need, command.encoded_len(), self.deadline_ms())?;
         command.id = id;
         if let Some(noted) = noted {
@@ -390,13 +393,18 @@ impl Backend {
         let probing = async {
             let mut probed = self.inner.write_probed.lock().await;
             if probed.is_none_or(|probed| probed.elapsed() >= WRITE_PROBE_INTERVAL) {
-                // It lists the alarms, as etcd's health checks do, and every release knows it.
-                self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await?;
+                self.probe_log().await?;
                 *probed = Some(Instant::now());
             }
             Ok(())
         };
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
+    }
+
+    /// Sends a command through the log that changes nothing. This member's earlier commands are applied before it, or never.
+    pub async fn probe_log(&self) -> Result<(), CallError> {
+        // It lists the alarms, as etcd's health checks do, and every release knows it.
+        self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)
     }
 
     /// The time that a lease has left, ms, as the leader knows it; `None`: no such lease.

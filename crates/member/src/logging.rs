@@ -18,6 +18,7 @@ use quorate_text::io_text;
 use reading::ReadOutput;
 use rotation::RotatingFile;
 use sampling::Sampler;
+use std::borrow::Cow;
 use std::fmt::{Debug, Write as _};
 use std::fs::File;
 use std::io::Write as _;
@@ -57,6 +58,9 @@ pub struct LogRotation {
 pub const FATAL: &str = "fatal";
 /// Target of the line that a panic writes.
 pub const PANIC: &str = "panic";
+
+/// Longer texts are cut.
+const FIELD_BYTES_MAX: usize = 8 << 10;
 
 /// Levels of lines, the least serious first.
 const LEVELS: [&str; 7] = ["debug", "info", "warn", "error", "dpanic", "panic", "fatal"];
@@ -269,16 +273,16 @@ impl Fields {
 impl Visit for Fields {
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         if field.name() == "message" {
-            let _ = write!(self.message, "{value:?}");
+            self.message.push_str(&cut(&format!("{value:?}")));
         } else {
-            self.add(field, &json_text(&format!("{value:?}")));
+            self.add(field, &json_text(&cut(&format!("{value:?}"))));
         }
     }
     fn record_str(&mut self, field: &Field, value: &str) {
         if field.name() == "message" {
-            self.message.push_str(value);
+            self.message.push_str(&cut(value));
         } else {
-            self.add(field, &json_text(value));
+            self.add(field, &json_text(&cut(value)));
         }
     }
     fn record_u64(&mut self, field: &Field, value: u64) {
@@ -293,6 +297,15 @@ impl Visit for Fields {
     fn record_f64(&mut self, field: &Field, value: f64) {
         self.add(field, &if value.is_finite() { value.to_string() } else { json_text(&value.to_string()) });
     }
+}
+
+/// A text as far as a line shows it. Clients choose some of these texts.
+fn cut(text: &str) -> Cow<'_, str> {
+    if text.len() <= FIELD_BYTES_MAX {
+        return Cow::Borrowed(text);
+    }
+    let end = (0..=FIELD_BYTES_MAX).rfind(|&end| text.is_char_boundary(end)).unwrap_or(0);
+    Cow::Owned(format!("{}... ({} bytes)", &text[..end], text.len()))
 }
 
 fn json_text(text: &str) -> String {
@@ -337,6 +350,14 @@ pub(crate) mod tests {
         assert!(first["caller"].as_str().expect("text").starts_with("logging.rs:"));
         let second: serde_json::Value = serde_json::from_str(&lines[1]).expect("JSON");
         assert_eq!(second["level"], "fatal");
+    }
+
+    #[test]
+    fn a_long_text_is_cut() {
+        let name = "é".repeat(1 << 20);
+        let lines = lines(LogFormat::Json, || tracing::warn!(user = name, shown = %name, "said {name}"));
+        assert!(lines[0].len() < 4 * FIELD_BYTES_MAX);
+        assert_eq!(lines[0].matches("é... (").count(), 3);
     }
 
     #[test]

@@ -184,7 +184,7 @@ mod tests {
     }
 
     fn command(id: u64) -> Command {
-        Command { id, operation: None, caller: None }
+        Command { id, operation: None, caller: None, allowance: None }
     }
 
     #[test]

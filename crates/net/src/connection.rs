@@ -16,7 +16,7 @@ mod stop;
 mod whole;
 
 use crate::grpc::body::ReplyBody;
-use crate::load::{Loads, OpenLoad, What};
+use crate::load::{Held, Loads, OpenLoad, Opened, What};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
@@ -69,6 +69,9 @@ const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of a request's head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// A smaller head is not counted: the bound on calls bounds it.
+const SMALL_HEAD_BYTES: usize = 2 << 10;
 
 /// How clients' connections are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,10 +130,10 @@ impl Traffic {
 }
 
 /// What is known of who is at the other end of a connection.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Tells the connection from the others, once it is served.
-    pub number: u32,
+    /// Its number, its address, and the memory that it holds.
+    pub connection: Opened,
     /// The common name (which may be empty) of the certificate that the client showed, verified. Only with
     /// `--client-cert-auth`: then it may stand for a user's name.
     pub common_name: Option<Arc<str>>,
@@ -138,26 +141,25 @@ pub struct ConnectionInfo {
     pub is_encrypted: bool,
     /// What is served here.
     pub traffic: Traffic,
-    /// Where the connection comes from, in words.
-    pub remote: Option<Arc<String>>,
 }
 
 impl ConnectionInfo {
-    pub fn new(accepted: &Accepted, traffic: Traffic) -> Self {
+    /// Enters a connection among the others. It stays there until the second part is dropped.
+    pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, OpenLoad) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
-        let remote = Some(Arc::new(accepted.remote.to_string()));
-        Self { number: 0, common_name: accepted.common_name.clone(), is_encrypted, traffic, remote }
+        let load = loads.open(Some(Arc::new(accepted.remote.to_string())));
+        let connection = load.connection().clone();
+        (Self { connection, common_name: accepted.common_name.clone(), is_encrypted, traffic }, load)
     }
 }
 
-/// Serves a client. `others`: how many are connected already. `answer_whole` is given requests over HTTP/1 that came whole.
+/// Serves a client. `answer_whole` is given requests over HTTP/1 that came whole.
 pub async fn serve_client<A, F>(
     settings: ConnectionSettings,
-    others: i64,
     load: OpenLoad,
     info: &ConnectionInfo,
     stream: Stream,
-    (answer, answer_whole): (A, Answerer),
+    (answer, answer_whole): (A, Option<Answerer>),
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
@@ -166,18 +168,18 @@ where
 {
     let terms = Terms {
         settings,
-        window_bytes: window_bytes(others),
+        window_bytes: window_bytes(load.others()),
         load,
         traffic: info.traffic,
         is_encrypted: info.is_encrypted,
-        answer_whole: Some(answer_whole),
+        answer_whole,
     };
     serve_with(terms, stream, answer, shutdown).await
 }
 
 /// The window of a connection that comes when so many others are open.
-fn window_bytes(others: i64) -> u32 {
-    let connections = u32::try_from(others).unwrap_or(0).saturating_add(1);
+fn window_bytes(others: usize) -> u32 {
+    let connections = u32::try_from(others).unwrap_or(u32::MAX).saturating_add(1);
     (WINDOWS_BYTES / connections).clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
@@ -278,13 +280,13 @@ where
     let answering = load.connection().clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
-        let (call, answered) = match answering.take(What::Calls, 1, || busy::need(&request)) {
-            Some(call) => (call, Either::Left(answer(request, stopping.clone()))),
-            None => (answering.uncounted(), Either::Right(ready(busy::too_many(&request)))),
+        let ((call, head), answered) = match admit(&answering, &request) {
+            Some(permits) => (permits, Either::Left(answer(request, stopping.clone()))),
+            None => ((answering.uncounted(), None), Either::Right(ready(busy::too_many(&request)))),
         };
         answered.map(move |response| {
             let response = if wants_head { head_of(response) } else { response };
-            Ok::<_, Infallible>(response.map(|body| call.answer(body)))
+            Ok::<_, Infallible>(response.map(|body| call.answer(body, head)))
         })
     });
     let mut connection = pin!(builder.serve_connection(io, service));
@@ -294,6 +296,15 @@ where
         _ = shutdown.wait_for(|stop| *stop) => connection.as_mut().graceful_shutdown(),
     }
     Ok(connection.await?)
+}
+
+/// The permits for a call and for its head; `None` if there is no room.
+fn admit(connection: &Opened, request: &Request<Incoming>) -> Option<(Held, Option<Box<Held>>)> {
+    let call = connection.take(What::Calls, 1, || busy::need(request))?;
+    match busy::head_bytes(request) {
+        ..=SMALL_HEAD_BYTES => Some((call, None)),
+        bytes => Some((call, Some(Box::new(connection.take(What::Requests, bytes, || busy::need(request))?)))),
+    }
 }
 
 /// An answer without its content, but for the length. For HTTP/1 hyper does it.

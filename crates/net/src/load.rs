@@ -1,10 +1,12 @@
-//! What clients' connections hold of a member's memory: calls that go on, requests that arrive, answers that wait to be taken.
+//! The memory that clients make a member or proxy hold: calls, requests, watchers, and answers that wait to be taken.
+//!
+//! A [`Held`] is a permit. It travels with the bytes that it counts, and is given back when the last of them is dropped.
 //!
 //! Each has a bound for all connections together. A connection may take no more of it than it leaves free
 //! ([`crate::shares`]). If many connections fill a bound all the same, the one that holds the most is closed for one that
 //! holds little, and so it is when answers wait beyond their bound, which can't be refused any more.
 
-use crate::shares::{Need, may_hold};
+use crate::shares::{NO_CONNECTION, Need, may_hold};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -22,26 +24,34 @@ use tokio::task::coop::unconstrained;
 pub enum What {
     /// Calls over HTTP/2 that go on.
     Calls,
-    /// Bytes of requests of which the rest is to come.
+    /// Bytes of requests, from the first one read or inflated until they are answered.
     Requests,
     /// Bytes of answers that their clients have not taken.
     Answers,
+    /// Bytes of watchers and their keys.
+    Watchers,
 }
 
+const KINDS: usize = 4;
+
 /// The bounds, by what is held.
-const BOUNDS: [usize; 3] = [262_144, 512 << 20, 1 << 30];
+const BOUNDS: [usize; KINDS] = [262_144, 512 << 20, 640 << 20, 384 << 20];
 
 /// Smaller pieces are not counted: the bound on calls bounds them.
 const SMALL_BYTES: usize = 4 << 10;
+/// The same for the parts of a request.
+const SMALL_REQUEST_BYTES: usize = 1 << 10;
+/// A message up to this size may be a part of a larger buffer of the connection, which it would keep alive.
+const FRAME_BYTES: usize = 16 << 10;
 
 /// A connection is closed for another one only if it holds so many times as much, by what is held. Of requests it takes less,
 /// so that puts of ordinary size arrive beside as many half ones of the largest size as there is room for.
-const FAR_MORE: [usize; 3] = [16, 4, 16];
+const FAR_MORE: [usize; KINDS] = [16, 4, 16, 16];
 
 /// Of all connections.
 #[derive(Debug)]
 pub struct Loads {
-    bounds: [Bound; 3],
+    bounds: [Bound; KINDS],
     connections: Mutex<Connections>,
 }
 
@@ -66,7 +76,7 @@ struct Load {
     loads: Arc<Loads>,
     number: u32,
     remote: Option<Arc<String>>,
-    own: [AtomicUsize; 3],
+    own: [AtomicUsize; KINDS],
     /// Why the connection must be closed.
     cut_for: OnceLock<What>,
     cut: Notify,
@@ -77,7 +87,7 @@ impl Loads {
         Self::with_bounds(BOUNDS)
     }
 
-    fn with_bounds(bounds: [usize; 3]) -> Arc<Self> {
+    fn with_bounds(bounds: [usize; KINDS]) -> Arc<Self> {
         let bound = |max| Bound { max, taken: AtomicUsize::new(0), heaviest: AtomicUsize::new(0) };
         Arc::new(Self { bounds: bounds.map(bound), connections: Mutex::default() })
     }
@@ -97,14 +107,12 @@ impl Loads {
         Arc::new(Load { loads: self.clone(), number, remote, own, cut_for, cut })
     }
 
-    /// The connection of a number. If it has just been closed, what it still takes is counted all the same.
-    pub fn connection(self: &Arc<Self>, number: u32) -> Opened {
-        let open = self.connections.lock().open.get(&number).cloned();
-        Opened(open.unwrap_or_else(|| self.load(number, None)))
+    /// Stands for the process itself. Its bytes count for the bounds, but it is never closed.
+    pub fn unattributed(self: &Arc<Self>) -> Opened {
+        Opened(self.load(NO_CONNECTION, None))
     }
 
     /// What all connections hold together.
-    #[cfg(test)]
     pub fn taken(&self, what: What) -> usize {
         self.bound(what).taken.load(Relaxed)
     }
@@ -185,6 +193,11 @@ impl OpenLoad {
     pub fn connection(&self) -> &Opened {
         &self.0
     }
+
+    /// How many other connections are open.
+    pub fn others(&self) -> usize {
+        self.0.0.loads.connections.lock().open.len() - 1
+    }
 }
 
 impl Drop for OpenLoad {
@@ -211,18 +224,55 @@ impl Opened {
         self.0.take(what, amount, need).then(|| Held { connection: self.clone(), what, amount })
     }
 
+    /// The client's address.
+    pub fn address(&self) -> Option<&str> {
+        self.0.remote.as_deref().map(String::as_str)
+    }
+
+    /// A permit for so many bytes of a request; `None` if there is no room. A few bytes need no room.
+    pub fn hold_request(&self, bytes: usize) -> Option<Held> {
+        if bytes <= SMALL_REQUEST_BYTES {
+            return Some(self.nothing(What::Requests));
+        }
+        self.take(What::Requests, bytes, || Need::Ordinary)
+    }
+
+    /// Bytes of a request, which are counted until the last part of them is dropped; `None` if there is no room.
+    pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
+        if bytes.len() <= SMALL_REQUEST_BYTES {
+            return Some(Bytes::copy_from_slice(&bytes));
+        }
+        let _held = Some(self.hold_request(bytes.len())?);
+        let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
+        Some(Bytes::from_owner(Waiting { bytes, _held }))
+    }
+
+    /// The same for bytes that were read for the client. They are there already, so they cannot be refused.
+    pub fn keep_answer(&self, bytes: Bytes) -> Bytes {
+        match self.waits(bytes.len()) {
+            None => bytes,
+            _held => Bytes::from_owner(Waiting { bytes, _held }),
+        }
+    }
+
+    /// A permit that holds nothing yet.
+    pub fn nothing(&self, what: What) -> Held {
+        Held { connection: self.clone(), what, amount: 0 }
+    }
+
     /// A call that takes no place: it is the only one of its connection, or was refused.
     pub fn uncounted(&self) -> Held {
-        Held { connection: self.clone(), what: What::Calls, amount: 0 }
+        self.nothing(What::Calls)
     }
 
     /// Returns when the connection must be closed.
     pub async fn cut(&self) {
         self.0.cut.notified().await;
-        let remote = self.0.remote.as_deref().map_or("", String::as_str);
+        let remote = self.address().unwrap_or_default();
         let reason = match self.0.cut_for.get() {
             Some(What::Calls) => "its calls leave no room for those of others",
             Some(What::Requests) => "requests that it began and did not finish leave no room for others",
+            Some(What::Watchers) => "its watchers leave no room for those of others",
             Some(What::Answers) | None => "its client does not take its answers",
         };
         tracing::warn!("remote-addr" = remote, "closed a connection: {reason}");
@@ -275,10 +325,25 @@ impl Held {
         has_grown
     }
 
-    /// The answer to this call. Its body is counted until its client has taken it.
-    pub fn answer<B: Body>(self, body: B) -> Answer<B> {
+    pub fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Takes so much more; whether there was room.
+    pub fn grow_by(&mut self, more: usize) -> bool {
+        self.grow_to(self.amount + more)
+    }
+
+    /// Gives a part back.
+    pub fn shrink_by(&mut self, less: usize) {
+        self.amount -= less;
+        self.connection.0.give_back(self.what, less);
+    }
+
+    /// The answer to this call. Its body is counted until its client has taken it. `head` counts the request's head.
+    pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> Answer<B> {
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        Answer { body, made: self.connection.waits(bytes), call: self }
+        Answer { body, made: self.connection.waits(bytes), call: self, _head: head }
     }
 }
 
@@ -308,6 +373,7 @@ pub struct Answer<B> {
     /// What was there at the beginning.
     made: Option<Held>,
     call: Held,
+    _head: Option<Box<Held>>,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Body for Answer<B> {

@@ -1,6 +1,6 @@
-//! What a path of the JSON gateway means. The table in [`crate::method`] names the routes of each method.
+//! What a path of the JSON gateway means. The table in [`quorate_proto::method`] names the routes of each method.
 
-use crate::method::Method;
+use quorate_proto::method::{Method, Property};
 use quorate_text::percent::percent_decode;
 use std::borrow::Cow;
 
@@ -31,7 +31,7 @@ fn decoded(path: &str) -> Cow<'_, str> {
 
 /// Whether the answer to a request for `path` depends on what other clients give up.
 pub fn waits_for_others(path: &str) -> bool {
-    find(&asked_path(path)).is_some_and(Method::waits_for_others)
+    find(&asked_path(path)).is_some_and(|method| method.has(Property::Waits))
 }
 
 #[cfg(test)]

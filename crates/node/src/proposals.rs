@@ -141,7 +141,7 @@ impl Proposals {
 
     /// Queues what this leader asks for by itself (promotions, digests); it is little, see the callers' bounds.
     pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
-        self.push(now_ms, Command { id: 0, operation: Some(operation), caller }, Origin::Here);
+        self.push(now_ms, Command { id: 0, operation: Some(operation), caller, allowance: None }, Origin::Here);
     }
 
     fn push(&mut self, since_ms: u64, command: Command, origin: Origin) {

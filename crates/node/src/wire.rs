@@ -7,8 +7,8 @@ use crate::consensus::{MessageClass, check_entries, classify};
 use bytes::Bytes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage};
+use quorate_proto::shape::{NoMessage, decode};
 use quorate_proto::shape::{QUORATEPB_PEERMESSAGE, QUORATEPB_RAFTMESSAGE};
-use quorate_store::shape::{NoMessage, decode};
 
 /// What members say to each other all the time.
 pub fn peer_message(bytes: Bytes) -> Result<PeerMessage, NoMessage> {
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
     use prost::Message;
     use quorate_proto::quoratepb::LogEntry;
-    use quorate_store::shape::{Malformed, TXN_LEVELS_MAX};
+    use quorate_proto::shape::{Malformed, TXN_LEVELS_MAX};
 
     /// Bytes as the fields of these tags in each other, the first one outermost.
     fn within(tags: &[u8], bytes: &[u8]) -> Vec<u8> {

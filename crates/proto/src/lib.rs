@@ -1,4 +1,5 @@
-//! The wire: etcd's v3 messages and Quorate's own, generated from `proto/`. No logic lives here.
+//! The wire: etcd's v3 messages and Quorate's own, generated from `proto/`, the table of methods, and the check of a
+//! message's shape.
 //!
 //! `bytes` fields are [`bytes::Bytes`]: a decoded message shares the buffer that it came in, so a put travels from the
 //! socket into the log without a copy of its value.
@@ -35,7 +36,9 @@ pub mod quoratepb {
     include!(concat!(env!("OUT_DIR"), "/quoratepb.rs"));
 }
 
+pub mod code;
 pub mod descriptor;
+pub mod method;
 pub mod shape;
 
 pub use prost::Message;

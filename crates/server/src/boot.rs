@@ -12,12 +12,13 @@ mod room;
 pub use ready::Greeting;
 
 use crate::api::cluster::promotion;
-use crate::api::{ClientSurface, ClusterView, PortSettings};
 use crate::auth::Authenticator;
 use crate::backup;
 use crate::config::{Config, InitialClusterState, REQUEST_BYTES_MAX};
 use crate::http::watching;
 use crate::port::accept_clients;
+use crate::request::{self, Gate};
+use crate::surface::ClientSurface;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, lock_folders, open_data, tell_defragmentation};
 use quorate_backup::key::Key;
@@ -53,6 +54,7 @@ use quorate_net::client_threads;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::Traffic;
 use quorate_net::listen::{Claim, ReusePort, claim_all, client_connections_max, ensure_files, listen_all};
+use quorate_net::load::Loads;
 use quorate_net::thread;
 use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
 use quorate_node::Node;
@@ -481,29 +483,29 @@ async fn run_member(
         let (tracer, spans) = Tracer::new(&wanted, metrics.clone());
         (Arc::new(tracer), tokio::spawn(spans::run(wanted, spans, metrics.clone(), stopped.clone())))
     });
-    let surface = Arc::new(ClientSurface::new(
-        running.backend.clone(),
+    let settings = request::Settings {
+        election_timeout: Duration::from_millis(config.election_timeout_ms),
+        strict_reconfig: config.strict_reconfig_check,
+        learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
+        encrypts_backups,
+        client_threads: threads.count(),
+    };
+    let (backend, peers) = (running.backend.clone(), running.transport.clone());
+    let spans = tracer.as_ref().map(|(tracer, _)| tracer.clone());
+    let surface = Arc::new(ClientSurface {
+        gate: Arc::new(Gate::new(backend.clone(), peers, authenticator, metrics.clone(), spans, settings)),
+        backend,
         metrics,
-        Duration::from_millis(config.election_timeout_ms),
-        authenticator,
-        PortSettings {
-            debug_pages: config.operability.debug_pages,
-            http: config.http.clone(),
-            connection: config.connection,
-            threads,
-            certificates,
-            encrypts_backups,
-        },
-        tracer.as_ref().map(|(tracer, _)| tracer.clone()),
-        ClusterView {
-            peers: running.transport.clone(),
-            strict: config.strict_reconfig_check,
-            learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
-        },
-    ));
+        debug_pages: config.operability.debug_pages,
+        http: config.http.clone(),
+        connection: config.connection,
+        loads: Loads::new(),
+        threads,
+        certificates,
+    });
     for listener in peer_listeners {
         tracing::info!(address = listener.address.to_string(), "serving peer traffic");
-        let promotion = promotion(&surface, &stopped);
+        let promotion = promotion(surface.gate.clone(), surface.loads.unattributed(), stopped.clone());
         running.transport.config().runtime.spawn(peer::serve(listener, running.transport.clone(), promotion));
     }
     for listener in metrics_listeners {

@@ -1,6 +1,6 @@
 //! The client port, what is served there, and how a process begins.
 
-pub mod api;
+mod api;
 pub mod auth;
 mod backup;
 pub mod boot;
@@ -17,5 +17,8 @@ mod metrics_page;
 mod port;
 mod process;
 mod proxy;
+mod request;
 mod service;
+mod surface;
 mod v2;
+mod v2_accounts;

@@ -2,8 +2,10 @@
 //!
 //! Owns no page and no service: calls are answered by [`crate::api`], plain HTTP by [`crate::http`].
 
-use crate::api::{ClientSurface, Opened, Stopping, UnaryCall, concluded, open, response, split_path, unknown};
+use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
 use crate::http as plain_http;
+use crate::request::{Door, Origin, Stopping};
+use crate::surface::ClientSurface;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -12,9 +14,9 @@ use quorate_net::grpc::body::{Answering, ReplyBody, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, accept_all};
-use quorate_net::method::{Method, service_exists};
 use quorate_net::reply::refusal;
-use quorate_net::tls::{Accepted, Stream};
+use quorate_net::tls::Accepted;
+use quorate_proto::method::{Method, service_exists};
 use std::future::ready;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -28,23 +30,18 @@ pub(crate) async fn accept_clients(
     stopped: watch::Receiver<bool>,
 ) {
     let (stopping, threads) = (stopped.clone(), surface.threads.clone());
-    let serve = move |accepted: Accepted| {
-        let info = ConnectionInfo::new(&accepted, traffic);
-        serve_client(accepted.stream, info, surface.clone(), stopped.clone())
-    };
+    let serve = move |accepted: Accepted| serve_client(accepted, traffic, surface.clone(), stopped.clone());
     accept_all(listener, room, &threads, stopping, serve).await;
 }
 
 /// Serves a client until it closes the connection, or until calls in flight are done after `shutdown` turned true.
 async fn serve_client(
-    stream: Stream,
-    mut info: ConnectionInfo,
+    accepted: Accepted,
+    traffic: Traffic,
     shared: Arc<ClientSurface>,
     shutdown: watch::Receiver<bool>,
 ) {
-    let others = shared.metrics.counts.client_connections.get();
-    let load = shared.loads.open(info.remote.clone());
-    info.number = load.connection().number();
+    let (info, load) = ConnectionInfo::open(&accepted, traffic, &shared.loads);
     shared.metrics.counts.client_connections.add(1);
     let (metrics, settings) = (shared.metrics.clone(), shared.connection);
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
@@ -53,8 +50,8 @@ async fn serve_client(
         move |request: Request<Bytes>| answer_plain(&surface, &client, request.map(Sent::Whole), stopping.clone());
     let client = info.clone();
     let answer = move |request, stopping| answer(&shared, &client, request, stopping);
-    let answers = (answer, Box::new(whole) as connection::Answerer);
-    if let Err(error) = connection::serve_client(settings, others, load, &info, stream, answers, shutdown).await {
+    let answers = (answer, Some(Box::new(whole) as connection::Answerer));
+    if let Err(error) = connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
         tracing::debug!(error = %error, "client connection ended");
     }
     drop(closed);
@@ -85,7 +82,7 @@ fn answer(
             Begun::Plain(answer) => answer.await,
             Begun::Call(mut call) => {
                 let outcome = call.outcome().await;
-                response(concluded(call, outcome))
+                response(call.finish(outcome))
             }
         }
     }
@@ -94,13 +91,13 @@ fn answer(
 fn begin(surface: &Arc<ClientSurface>, info: &ConnectionInfo, request: Request<Incoming>, stopping: Stopping) -> Begun {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
-        return Begun::Plain(answer_plain(surface, info, Sent::arriving(request, info.number), stopping));
+        return Begun::Plain(answer_plain(surface, info, Sent::arriving(request), stopping));
     }
     let path = full_path(&request);
     match Method::find(path) {
         Some(method) => {
             let (parts, body) = request.into_parts();
-            match open(surface, info.number, Some(info), method, &parts.headers, body, stopping) {
+            match open(&surface.gate, Origin::new(Door::Grpc, info), method, &parts.headers, body, stopping) {
                 Opened::Done(outcome) => Begun::Done(response(outcome)),
                 Opened::Call(call) => Begun::Call(call),
             }
@@ -163,12 +160,12 @@ mod tests {
     /// Every call becomes a task, moved into place as a whole: what it holds at its largest is paid by each.
     #[test]
     fn a_calls_future_stays_small() {
-        fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
+        fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }
-        let info: &'static ConnectionInfo = Box::leak(Box::default());
-        let whole =
-            bytes(|surface: &'static Arc<ClientSurface>, request, stopping| answer(surface, info, request, stopping));
+        let whole = bytes(|surface: &'static Arc<ClientSurface>, info: &'static ConnectionInfo, request, stopping| {
+            answer(surface, info, request, stopping)
+        });
         assert!(whole <= 1_024, "{whole} bytes");
     }
 }

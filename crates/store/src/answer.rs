@@ -287,6 +287,15 @@ impl AnswerFields {
         self.items().next_back().is_some_and(RangeItems::awaits_repair)
     }
 
+    /// The memory that the answer takes until it is sent, in bytes.
+    pub fn held_bytes(&self) -> usize {
+        let of_piece = |piece: &Piece| match piece {
+            Piece::Bytes(bytes) => bytes.capacity(),
+            Piece::Items(items) => items.held_bytes(),
+        };
+        self.pieces.iter().map(|piece| size_of::<Piece>() + of_piece(piece)).sum()
+    }
+
     /// What is kept open for the answer.
     pub fn kept_files(&self) -> KeptFiles {
         self.items().map(RangeItems::kept_files).collect()

@@ -3,6 +3,7 @@
 use crate::answer::TxnAnswer;
 use crate::auth::{Act, Changed};
 use crate::change::Change;
+use crate::cost;
 use crate::downgrade;
 use crate::error::{DiskError, Error};
 use crate::feature_level::FeatureLevel;
@@ -55,6 +56,11 @@ impl Applier<'_> {
             let act = Act::of(operation);
             self.state.auth.authorize(command.caller.as_ref(), act, &self.state.leases).err().map(Error::Auth)
         });
+        let refusal = refusal.or_else(|| {
+            let is_within = cost::is_within(self.state, operation?, command.allowance?);
+            (!is_within).then_some(Error::OverAllowance)
+        });
+
         let body = if let Some(error) = refusal {
             Err(error)
         } else {

@@ -82,7 +82,7 @@ impl<'a> Change<'a> {
         self.scratch.clear();
         version.put_key_value(self.scratch, key, value);
         let location = self.log.append(at, deletion, self.scratch)?;
-        self.state.index.append(key, Version { location, ..version });
+        let previous = self.state.index.append(key, Version { location, ..version });
         let view = self.log.view();
         if !std::sync::Arc::ptr_eq(&view, &self.state.view) {
             self.state.view = view;
@@ -91,7 +91,8 @@ impl<'a> Change<'a> {
         self.state.digest(&stamp[..length]);
         self.state.digest(self.scratch);
         if let Some(events) = &mut self.events {
-            events.push(EventRecord::new(at.main, deletion, Bytes::copy_from_slice(self.scratch)));
+            let previous_bytes = previous.map_or(0, |previous| previous.location.length);
+            events.push(EventRecord::new(at.main, deletion, Bytes::copy_from_slice(self.scratch), previous_bytes));
         }
         Ok(())
     }

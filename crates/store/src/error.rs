@@ -66,6 +66,18 @@ pub enum Error {
     /// The log holds the command without its operation: a leader of an older release dropped what it did not know.
     #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
     UnknownCommand,
+    /// The write costs more than [`crate::cost::WORK_MAX`].
+    #[error(
+        "quorate: the transaction writes, and its comparisons and ranges visit too many keys or values: name fewer keys, or read \
+         them in a transaction that does not write"
+    )]
+    TooCostly,
+    /// The data changed, so that the write costs more than its allowance. It changed nothing, and may be proposed again.
+    #[error("etcdserver: too many requests")]
+    OverAllowance,
+    /// The read would hold more memory than one may.
+    #[error("quorate: the answer needs too much memory: ask for fewer keys at a time")]
+    AnswerTooLarge,
 }
 
 /// What opening, reading or writing the member's own files can come to. The member stops; the text says which file,

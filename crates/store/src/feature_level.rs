@@ -12,7 +12,7 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// Releases 0.1.0 and 0.2.0, which publish no level.
     pub const BASE: Self = Self(0);
-    /// Release 0.3.0: renewals without the log, the clock of the v2 tree, and checkpoints of version 2.
+    /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, and checkpoints of version 2.
     pub const V0_3: Self = Self(3);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_3;

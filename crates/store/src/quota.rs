@@ -1,6 +1,6 @@
 //! How full the store is, in the stages that a quota knows, and what still fits.
 //!
-//! Owns the thresholds, what a write is taken to cost, and the account of what was let through and is not applied yet.
+//! Owns the thresholds, what a write is taken to cost, and when it may be proposed.
 //! Raises nothing: the alarm is a command of the member whose store is full. Invariant: the stage at which the alarm is
 //! taken back lies well below the one at which it is raised, so that a store at the edge does not go to and fro.
 
@@ -21,8 +21,8 @@ const DELAY_MS_MAX: u64 = 100;
 pub(crate) const CHANGE_BYTES: u64 = 256;
 /// What a lease costs (etcd's figure).
 pub const LEASE_BYTES: u64 = 64;
-/// How long what was let through is added up, ms: by then it is applied, or never will be.
-const LOOK_AGE_MS_MAX: u64 = 100;
+/// The writes under way at one member may fill one part in so many of the room that is left, since every member admits its own.
+const SHARES: u64 = 8;
 
 /// The alarm of a member whose store has reached its quota, as it stands in the log. Clients see NOSPACE. Members keep the store from
 /// growing while it stands, but let through what keeps the cluster going. NOSPACE itself refuses every put, as in etcd; releases up
@@ -34,7 +34,7 @@ const RESERVE_PART: u64 = 16;
 const SMALL_RESERVE_PART: u64 = 4;
 const SMALL_RESERVE_BYTES_MAX: u64 = 4 << 20;
 
-/// What a put costs, bytes.
+/// What a put costs, bytes. [`crate::cost`] adds a value that it keeps.
 pub fn put_bytes(request: &PutRequest) -> u64 {
     CHANGE_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
@@ -53,16 +53,29 @@ fn operations_bytes(operations: &[RequestOp]) -> u64 {
     operations.iter().map(bytes).sum()
 }
 
+/// What an operation adds to the store, in bytes, unless it [needs an allowance](crate::cost::needs_allowance).
+pub fn stored_bytes(operation: &Operation) -> u64 {
+    match operation {
+        Operation::Put(request) => put_bytes(request),
+        Operation::Txn(request) => txn_bytes(request),
+        Operation::LeaseGrant(_) => LEASE_BYTES,
+        Operation::V2Change(change) => v2_bytes(change),
+        other => auth_bytes(other),
+    }
+}
+
 /// What a change of the v2 tree costs, bytes; 0: it adds nothing.
-pub fn v2_bytes(change: &V2Change) -> u64 {
+fn v2_bytes(change: &V2Change) -> u64 {
     if change.refresh || change.method() == Method::Delete {
         return 0;
     }
-    CHANGE_BYTES + (change.path.len() + change.value.len()) as u64
+    // Each name in the path may become a directory. The first is the tree's own.
+    let nodes = change.path.iter().filter(|&&byte| byte == b'/').count().saturating_sub(1).max(1) as u64;
+    nodes * CHANGE_BYTES + (change.path.len() + change.value.len()) as u64
 }
 
 /// What a change of users and roles costs, bytes; 0: it adds nothing.
-pub fn auth_bytes(operation: &Operation) -> u64 {
+fn auth_bytes(operation: &Operation) -> u64 {
     let adds = matches!(
         operation,
         Operation::AuthUserAdd(_)
@@ -73,27 +86,15 @@ pub fn auth_bytes(operation: &Operation) -> u64 {
     if adds { CHANGE_BYTES + operation.encoded_len() as u64 } else { 0 }
 }
 
-/// The store's size as one member knows it: what is applied, and what the member let through a moment ago.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Admission {
-    /// The store's size at the newest look with all that was let through since, and when that was, ms.
-    look: Option<(u64, u64)>,
-}
-
-impl Admission {
-    /// What is used behind a write of `bytes`, when `live_bytes` are applied; `None`: it does not fit.
-    pub fn let_through(&mut self, bytes: u64, quota: Quota, now_ms: u64, live_bytes: u64) -> Option<u64> {
-        let (used_bytes, at_ms) = match self.look {
-            Some((used_bytes, at_ms)) if now_ms < at_ms + LOOK_AGE_MS_MAX && quota.fits(used_bytes, bytes) => {
-                (used_bytes.max(live_bytes), at_ms)
-            }
-            _ => (live_bytes, now_ms),
-        };
-        let fits = quota.fits(used_bytes, bytes);
-        let used_bytes = used_bytes.saturating_add(if fits { bytes } else { 0 });
-        self.look = Some((used_bytes, at_ms));
-        fits.then_some(used_bytes)
-    }
+/// When a write may be proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// It fits.
+    Now,
+    /// The writes under way decide whether it fits.
+    Later,
+    /// It does not fit.
+    Never,
 }
 
 /// A quota.
@@ -131,6 +132,15 @@ impl Quota {
         self.bytes == 0 || live_bytes.saturating_add(more_bytes) < self.bytes
     }
 
+    /// Whether a write of `bytes` may be proposed while the member's own writes of `pending_bytes` are not applied.
+    pub fn admits(self, live_bytes: u64, pending_bytes: u64, bytes: u64) -> Admission {
+        if !self.fits(live_bytes, bytes) {
+            return Admission::Never;
+        }
+        let is_within_share = self.bytes == 0 || pending_bytes + bytes <= (self.bytes - live_bytes) / SHARES;
+        if pending_bytes == 0 || is_within_share { Admission::Now } else { Admission::Later }
+    }
+
     /// How long a write that grows the store is to wait, ms: nothing up to nine tenths, then more and more, so that whoever
     /// writes feels the limit before it is there and compaction has time to work.
     pub fn delay_ms(self, live_bytes: u64) -> u64 {
@@ -161,21 +171,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_and_what_was_let_through_both_count() {
-        let mut admission = Admission::default();
-        let mut ask = |bytes, now_ms, live_bytes| {
-            admission.let_through(bytes, Quota { bytes: 10_000 }, now_ms, live_bytes).is_some()
-        };
-        assert!(ask(4_000, 0, 1_000));
-        assert!(ask(4_000, 0, 1_000));
-        // Added up, this would not fit; but the store is smaller than what was let through.
-        assert!(ask(4_000, 0, 5_000));
-        assert!(!ask(4_000, 0, 9_999));
-        // Others freed space.
-        assert!(ask(4_000, 0, 0));
-        // Others wrote, a moment ago.
-        assert!(!ask(1, 0, 9_999));
-        assert!(!ask(1, LOOK_AGE_MS_MAX, 9_999));
+    fn writes_under_way_fill_only_a_share_of_the_room() {
+        let quota = Quota { bytes: 10_000 };
+        assert_eq!(quota.admits(2_000, 0, 7_999), Admission::Now, "a write alone may take all the room");
+        assert_eq!(quota.admits(2_000, 600, 400), Admission::Now);
+        assert_eq!(quota.admits(2_000, 600, 401), Admission::Later);
+        assert_eq!(quota.admits(2_000, 600, 8_000), Admission::Never);
+        assert_eq!(quota.admits(20_000, 0, 1), Admission::Never);
+        assert_eq!(Quota { bytes: 0 }.admits(1 << 40, 1 << 40, 1), Admission::Now);
+    }
+
+    #[test]
+    fn a_v2_key_costs_the_directories_above_it() {
+        let change = |path: &'static str| V2Change { path: path.into(), ..V2Change::default() };
+        assert_eq!(v2_bytes(&change("/1/a")), CHANGE_BYTES + 4);
+        assert_eq!(v2_bytes(&change("/1/a/b/c")), 3 * CHANGE_BYTES + 8);
     }
 
     #[test]

@@ -1,33 +1,40 @@
-//! Ranges: finding the keys, and answers whose key-values are read from the disk when they are sent.
+//! Ranges: finding, filtering and sorting the keys.
 //!
 //! A long range gives the lock back every few thousand keys. It stays consistent, because the index keeps the versions
 //! of its revision; should compaction overtake it, it begins again at the newest revision, or, when a revision was asked
 //! for by number, says that it is compacted.
 
-use crate::encode::{TAG_RANGE_KVS, put_varint, varint_length};
+mod items;
+
+pub use items::{KeptFiles, RangeItems};
+
+use crate::encode::TAG_RANGE_KVS;
 use crate::error::Error;
 use crate::key_index::Version;
 use crate::range::KeyRange;
-use crate::revlog::{Location, RECORD_OVERHEAD, SegmentSet};
-use crate::state::{Core, State, decode_key_value, visible};
+use crate::revlog::{Location, SegmentSet};
+use crate::state::{Core, State, decode_key_value};
 use crate::tie_order;
 use bytes::Bytes;
-use prost::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_proto::mvccpb::KeyValue;
-use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Weak};
 
-/// Keys looked at before a long range gives the lock back: about a quarter of a millisecond.
-pub(crate) const KEYS_PER_TURN: usize = 4_096;
 /// How often a read without a revision begins again when compaction overtakes it.
 pub(crate) const RESTARTS_MAX: usize = 8;
 
-/// What an allocation costs beside its contents, about.
-const ALLOCATION_BYTES: usize = 16;
+/// The most memory that one read may hold, in bytes: positions, and the keys of an answer without values.
+pub const HELD_BYTES_MAX: usize = 384 << 20;
+/// The most bytes of values that one read may sort.
+const SORTED_BYTES_MAX: u64 = 256 << 20;
+/// The memory of a hit whose value was read, beside the record. Reading it is eight times as much work.
+const VALUED_HIT_BYTES: usize = 128;
+/// The work of sorting one hit.
+const SORT_WORK: usize = 384;
+/// A range with more work is a [`LongRange`]. This much takes about 2 ms.
+pub const SHORT_WORK_MAX: u64 = 8 << 20;
 
 /// A range's answer, its key-values still on the disk.
 #[derive(Clone, Debug)]
@@ -40,214 +47,114 @@ pub struct RangeReply {
     pub more: bool,
     /// The records of the answer.
     pub items: RangeItems,
+    /// The work of finding them.
+    pub work: u64,
 }
 
-/// The key-values of an answer: positions, read when they are sent.
-#[derive(Clone)]
-pub struct RangeItems {
+/// The result of trying a range on a thread that serves others.
+pub enum Ranged {
+    /// It was short.
+    Done(RangeReply),
+    /// It belongs on another thread.
+    Long(LongRange),
+}
+
+/// A range that takes too long for a thread that serves others.
+pub struct LongRange {
     core: Arc<Core>,
-    /// Of the field that each of them is.
-    tag: u8,
-    parts: Vec<Part>,
-    count: usize,
-    /// Items that were not taken yet.
-    left: usize,
-    encoded_bytes: u64,
-    held_bytes: usize,
-    /// The next item: part and place in it.
-    next: (usize, usize),
+    request: RangeRequest,
+    /// The revision of its transaction.
+    current: Option<i64>,
 }
 
-impl fmt::Debug for RangeItems {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} items of {} bytes", self.count, self.encoded_bytes)
-    }
-}
-
-/// The files that an answer keeps open, for whoever watches over it from outside.
-pub struct KeptFiles(Vec<Weak<SegmentSet>>);
-
-impl KeptFiles {
-    /// Whether the answer alone keeps the space of files that the store has deleted.
-    pub fn are_needed_by_nobody_else(&self) -> bool {
-        self.0.iter().filter_map(Weak::upgrade).any(|view| view.keeps_deleted_files())
-    }
-}
-
-impl FromIterator<Self> for KeptFiles {
-    fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
-        let mut views: Vec<_> = parts.into_iter().flat_map(|part| part.0).collect();
-        views.dedup_by(|next, view| next.ptr_eq(view));
-        Self(views)
-    }
-}
-
-#[derive(Clone)]
-enum Part {
-    /// Records to read from these segments; open files, so compaction does not disturb.
-    Stored(Arc<SegmentSet>, Vec<Location>),
-    /// Encoded key-values.
-    Ready(Vec<Bytes>),
-}
-
-impl RangeItems {
-    fn empty(core: &Arc<Core>, tag: u8) -> Self {
-        let core = core.clone();
-        Self { core, tag, parts: Vec::new(), count: 0, left: 0, encoded_bytes: 0, held_bytes: 0, next: (0, 0) }
+impl LongRange {
+    /// Whether it holds keys or values, which take far more memory than positions.
+    pub fn holds_contents(&self) -> bool {
+        self.request.keys_only || Plan::new(&self.request).sorts_values()
     }
 
-    /// What keys of a range hold at the newest revision, as the field `tag` of an answer.
-    pub(crate) fn newest(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Self {
-        let mut items = Self::empty(core, tag);
-        state.walk(range, state.revision, &mut |_, version| {
-            version.iter().for_each(|version| items.push_stored(&state.view, version));
-            ControlFlow::Continue(())
-        });
-        items
-    }
-
-    fn push_stored(&mut self, view: &Arc<SegmentSet>, version: &Version) {
-        let location = version.location;
-        self.note(location.length as usize - RECORD_OVERHEAD);
-        self.held_bytes += size_of::<Location>();
-        match self.parts.last_mut() {
-            Some(Part::Stored(set, locations)) if Arc::ptr_eq(set, view) => locations.push(location),
-            _ => self.parts.push(Part::Stored(view.clone(), vec![location])),
-        }
-    }
-
-    fn push_ready(&mut self, key_value: Bytes) {
-        self.note(key_value.len());
-        self.held_bytes += size_of::<Bytes>() + ALLOCATION_BYTES + key_value.len();
-        match self.parts.last_mut() {
-            Some(Part::Ready(ready)) => ready.push(key_value),
-            _ => self.parts.push(Part::Ready(vec![key_value])),
-        }
-    }
-
-    fn note(&mut self, length: usize) {
-        self.count += 1;
-        self.left += 1;
-        self.encoded_bytes += (1 + varint_length(length as u64) + length) as u64;
-    }
-
-    /// How many.
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
-    /// Bytes of the `kvs` fields of a RangeResponse when encoded (tags and lengths included): what all `next_encoded`
-    /// calls append together.
-    pub fn encoded_bytes(&self) -> u64 {
-        self.encoded_bytes
-    }
-
-    /// Memory that they take until they are sent, bytes.
-    pub(super) fn held_bytes(&self) -> usize {
-        self.held_bytes
-    }
-
-    fn next_item(&mut self) -> Option<Result<Bytes, Error>> {
-        loop {
-            let (part, place) = self.next;
-            let found = match self.parts.get(part)? {
-                Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
-                    Ok(record) => Ok(record.key_value),
-                    Err(error) => Err(self.core.broken(&error)),
-                }),
-                Part::Ready(ready) => ready.get(place).map(|bytes| Ok(bytes.clone())),
-            };
-            match found {
-                Some(Ok(_)) => {
-                    self.next.1 += 1;
-                    self.left -= 1;
-                    return found;
-                }
-                // It stays the next one: it may be repaired.
-                Some(Err(_)) => return found,
-                None => {}
-            }
-            self.next = (part + 1, 0);
-        }
-    }
-
-    /// Appends further `kvs` fields (field 2 of RangeResponse, encoded) to `out` until it holds `bytes_max` or the items
-    /// end; answers whether there are more.
-    pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
-        while let Some(item) = self.next_item() {
-            let item = item?;
-            out.push(self.tag);
-            put_varint(out, item.len() as u64);
-            out.extend_from_slice(&item);
-            if out.len() >= bytes_max {
-                break;
+    /// Reads it. `None`: compaction overtook the transaction that it belongs to.
+    pub fn run(self) -> Result<Option<RangeReply>, Error> {
+        for _ in 0..RESTARTS_MAX {
+            match in_turns(&self.core, &self.request, self.current, u64::MAX) {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Overtaken) if self.current.is_some() => return Ok(None),
+                Err(Stop::Overtaken | Stop::Long) => {}
             }
         }
-        Ok(self.left > 0)
+        Err(Error::Compacted)
     }
+}
 
-    /// What is kept open for the items.
-    pub fn kept_files(&self) -> KeptFiles {
-        let views = self.parts.iter().filter_map(|part| match part {
-            Part::Stored(view, _) => Some(Arc::downgrade(view)),
-            Part::Ready(_) => None,
-        });
-        KeptFiles(views.collect())
-    }
+/// Why a walk ended without an answer.
+enum Stop {
+    Failed(Error),
+    /// Compaction overtook a range that named no revision.
+    Overtaken,
+    /// It needs more work than it was given.
+    Long,
+}
 
-    /// Whether an item that could not be read may be read soon; then `next_encoded` goes on with it.
-    pub fn awaits_repair(&self) -> bool {
-        self.core.awaits_repair()
-    }
-
-    /// All of them decoded (for transactions, JSON, small answers).
-    pub fn decode(mut self) -> Result<Vec<KeyValue>, Error> {
-        let mut decoded = Vec::with_capacity(self.count);
-        while let Some(item) = self.next_item() {
-            decoded.push(decode_key_value(item?)?);
-        }
-        Ok(decoded)
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
     }
 }
 
 /// How a range is to be answered.
-struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     request: &'a RangeRequest,
-    range: KeyRange,
-    /// Read as of here.
-    revision: i64,
+    pub(crate) keys: KeyRange,
     /// Keys to gather at the most; 0: no bound.
-    gather_max: usize,
-    /// Sorted or filtered: everything gathered is needed before anything can be left out.
-    whole: bool,
+    pub(crate) gather_max: usize,
+    /// Sorted or filtered: everything gathered is needed before the limit can be applied.
+    pub(crate) is_sorted: bool,
 }
 
-/// What a walk gathered.
+/// A key that waits for the sort.
+struct Hit {
+    /// The number by which it is sorted, if that is one.
+    rank: i64,
+    /// The position of its view in [`Gathered::views`]. A location is valid only in the view of its own turn.
+    view: u32,
+    location: Location,
+    /// Its form without the value, in [`Gathered::keys`].
+    shown: Range<usize>,
+}
+
+/// The keys that a walk found.
 struct Gathered {
     items: RangeItems,
-    hits: Vec<(Bytes, Version)>,
+    hits: Vec<Hit>,
+    views: Vec<Arc<SegmentSet>>,
+    /// Encoded key-values without values.
+    keys: Vec<u8>,
     count: usize,
     more: bool,
+    work: u64,
 }
 
 impl Gathered {
     fn new(core: &Arc<Core>) -> Self {
-        Self { items: RangeItems::empty(core, TAG_RANGE_KVS), hits: Vec::new(), count: 0, more: false }
+        let items = RangeItems::empty(core, TAG_RANGE_KVS);
+        Self { items, hits: Vec::new(), views: Vec::new(), keys: Vec::new(), count: 0, more: false, work: 0 }
+    }
+
+    /// The keys of hits are copied once more after the sort.
+    fn held_bytes(&self) -> usize {
+        self.items.held_bytes() + self.hits.len() * size_of::<Hit>() + 2 * self.keys.len()
     }
 
     /// `count`: the keys of the whole range, where they are more than were gathered.
     fn into_reply(self, revision: i64, count: Option<i64>) -> RangeReply {
-        RangeReply { revision, count: count.unwrap_or(self.count as i64), more: self.more, items: self.items }
+        let count = count.unwrap_or(self.count as i64);
+        RangeReply { revision, count, more: self.more, items: self.items, work: self.work }
     }
 }
 
 impl<'a> Plan<'a> {
-    fn new(request: &'a RangeRequest, revision: i64) -> Self {
+    pub(crate) fn new(request: &'a RangeRequest) -> Self {
         let by_key = request.sort_target == SortTarget::Key as i32;
         let unordered = request.sort_order == SortOrder::None as i32;
         let key_order = by_key && (unordered || request.sort_order == SortOrder::Ascend as i32);
@@ -255,7 +162,8 @@ impl<'a> Plan<'a> {
             || request.max_mod_revision != 0
             || request.min_create_revision != 0
             || request.max_create_revision != 0;
-        let limit = limit_of(request);
+
+        let limit = usize::try_from(request.limit).unwrap_or(0);
         let gather_max = if filtered || !(key_order || unordered) {
             0
         } else if key_order || limit == 0 {
@@ -264,108 +172,117 @@ impl<'a> Plan<'a> {
             // As in etcd a sort without an order comes behind the limit: of one key more than it, the first are answered.
             limit.saturating_add(1)
         };
-        Self {
-            request,
-            range: KeyRange::new(request.key.clone(), request.range_end.clone()),
-            revision,
-            gather_max,
-            whole: !key_order || filtered,
-        }
+
+        let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
+        Self { request, keys, gather_max, is_sorted: !key_order || filtered }
     }
 
-    fn limit(&self) -> usize {
-        limit_of(self.request)
+    pub(crate) fn sorts_values(&self) -> bool {
+        self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
     }
 
-    /// Walks from `range.start` on, at most `keys_max` keys; answers where to go on.
-    fn gather(&self, state: &State, range: &KeyRange, keys_max: usize, gathered: &mut Gathered) -> Option<Bytes> {
-        state.walk_turn(range, self.revision, keys_max, |key, version| {
+    /// One turn of the walk, from the start of `keys` on. Returns where to go on.
+    fn gather(&self, state: &State, keys: &KeyRange, revision: i64, gathered: &mut Gathered) -> Option<Bytes> {
+        let mut work = gathered.work;
+        let resume = state.walk_turn(keys, revision, &mut work, |key, version| {
             if self.gather_max > 0 && gathered.count == self.gather_max {
                 gathered.more = true;
                 return ControlFlow::Break(());
             }
             gathered.count += 1;
-            if self.whole {
-                gathered.hits.push((Bytes::copy_from_slice(key), *version));
+
+            if self.is_sorted {
+                self.note_hit(gathered, &state.view, key, version);
+            } else if self.request.keys_only {
+                self.put_without_value(&mut gathered.keys, key, version);
+                gathered.items.push_ready(&gathered.keys);
+                gathered.keys.clear();
             } else {
-                self.push(&mut gathered.items, &state.view, key, version);
+                gathered.items.push_stored(&state.view, version.location);
             }
             ControlFlow::Continue(())
-        })
-    }
-
-    /// Adds a key to the answer, in the form that was asked for.
-    fn push(&self, items: &mut RangeItems, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
-        if self.request.keys_only {
-            items.push_ready(keys_only(key, version));
-        } else {
-            items.push_stored(view, version);
-        }
-    }
-
-    /// Filters, sorts and cuts what is needed whole, as etcd does: filters first, the count stays what it was.
-    fn finish_whole(&self, view: &Arc<SegmentSet>, gathered: &mut Gathered) -> Result<(), Error> {
-        let request = self.request;
-        let mut hits = std::mem::take(&mut gathered.hits);
-        hits.retain(|(_, version)| {
-            (request.max_mod_revision == 0 || version.main <= request.max_mod_revision)
-                && (request.min_mod_revision == 0 || version.main >= request.min_mod_revision)
-                && (request.max_create_revision == 0 || version.create_revision <= request.max_create_revision)
-                && (request.min_create_revision == 0 || version.create_revision >= request.min_create_revision)
         });
-        let descending = request.sort_order == SortOrder::Descend as i32;
-        gathered.more = self.limit() > 0 && hits.len() > self.limit();
-        let mut sort_by = |field: fn(&Version) -> i64| {
-            tie_order::sort_by(&mut hits, descending, &|left, right| field(&left.1).cmp(&field(&right.1)));
+        gathered.work = work;
+        resume
+    }
+
+    /// As in etcd, filters come before the limit and leave the count as it is.
+    fn note_hit(&self, gathered: &mut Gathered, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
+        let request = self.request;
+        let passes = (request.max_mod_revision == 0 || version.main <= request.max_mod_revision)
+            && (request.min_mod_revision == 0 || version.main >= request.min_mod_revision)
+            && (request.max_create_revision == 0 || version.create_revision <= request.max_create_revision)
+            && (request.min_create_revision == 0 || version.create_revision >= request.min_create_revision);
+        if !passes {
+            return;
+        }
+
+        if !gathered.views.last().is_some_and(|last| Arc::ptr_eq(last, view)) {
+            gathered.views.push(view.clone());
+        }
+        let shown_from = gathered.keys.len();
+        if request.keys_only {
+            self.put_without_value(&mut gathered.keys, key, version);
+        }
+        let rank = match SortTarget::try_from(request.sort_target) {
+            Ok(SortTarget::Version) => version.version,
+            Ok(SortTarget::Create) => version.create_revision,
+            Ok(SortTarget::Mod) => version.main,
+            _ => 0,
         };
-        match SortTarget::try_from(request.sort_target) {
+        let (view, shown) = (gathered.views.len() as u32 - 1, shown_from..gathered.keys.len());
+        gathered.hits.push(Hit { rank, view, location: version.location, shown });
+    }
+
+    /// Appends a key-value as a keys-only answer shows it. As in etcd it keeps its lease only in a sort by value.
+    fn put_without_value(&self, out: &mut Vec<u8>, key: &[u8], version: &Version) {
+        let lease = if self.sorts_values() { version.lease } else { 0 };
+        Version { lease, ..*version }.put_key_value(out, key, &[]);
+    }
+
+    /// The bytes of the records that the sort reads.
+    fn sorted_bytes(&self, gathered: &Gathered) -> u64 {
+        let lengths = gathered.hits.iter().map(|hit| u64::from(hit.location.length));
+        if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }
+    }
+
+    /// Sorts the hits, and makes items of those within the limit.
+    fn sort(&self, gathered: &mut Gathered) -> Result<(), Error> {
+        let mut hits = std::mem::take(&mut gathered.hits);
+        let descending = self.request.sort_order == SortOrder::Descend as i32;
+        match SortTarget::try_from(self.request.sort_target) {
             Ok(SortTarget::Key) if descending => hits.reverse(),
-            Ok(SortTarget::Version) => sort_by(|version| version.version),
-            Ok(SortTarget::Create) => sort_by(|version| version.create_revision),
-            Ok(SortTarget::Mod) => sort_by(|version| version.main),
-            Ok(SortTarget::Value) => {
+            Ok(SortTarget::Version | SortTarget::Create | SortTarget::Mod) => {
+                tie_order::sort_by(&mut hits, descending, &|left, right| left.rank.cmp(&right.rank));
+            }
+            Ok(SortTarget::Value) if hits.len() > 1 => {
                 let mut valued = Vec::with_capacity(hits.len());
-                for (_, version) in hits {
-                    let record = view.read(version.location).map_err(|error| gathered.items.core.broken(&error))?;
-                    valued.push((decode_key_value(record.key_value.clone())?.value, record.key_value));
+                for hit in hits {
+                    let record = gathered.views[hit.view as usize].read(hit.location);
+                    let record = record.map_err(|error| gathered.items.core.broken(&error))?;
+                    valued.push((decode_key_value(record.key_value)?.value, hit));
                 }
                 tie_order::sort_by(&mut valued, descending, &|left, right| left.0.cmp(&right.0));
-                for (_, key_value) in valued.into_iter().take(self.take()) {
-                    gathered.items.push_ready(if request.keys_only { without_value(key_value)? } else { key_value });
-                }
-                return Ok(());
+                hits = valued.into_iter().map(|(_, hit)| hit).collect();
             }
             _ => {}
         }
-        for (key, version) in hits.into_iter().take(self.take()) {
-            self.push(&mut gathered.items, view, &key, &version);
+
+        let limit = usize::try_from(self.request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
+        gathered.more = hits.len() > limit;
+        for hit in hits.into_iter().take(limit) {
+            if self.request.keys_only {
+                gathered.items.push_ready(&gathered.keys[hit.shown]);
+            } else {
+                gathered.items.push_stored(&gathered.views[hit.view as usize], hit.location);
+            }
         }
         Ok(())
     }
-
-    fn take(&self) -> usize {
-        if self.limit() > 0 { self.limit() } else { usize::MAX }
-    }
 }
 
-/// The limit of a request; 0: none.
-fn limit_of(request: &RangeRequest) -> usize {
-    usize::try_from(request.limit).unwrap_or(0)
-}
-
-/// A key-value as a keys-only answer shows it: from the index alone, so without value and without lease.
-fn keys_only(key: &[u8], version: &Version) -> Bytes {
-    let mut out = Vec::with_capacity(key.len() + 24);
-    Version { lease: 0, ..*version }.put_key_value(&mut out, key, &[]);
-    out.into()
-}
-
-/// A stored key-value without its value (keys-only answers that are sorted by value keep the lease, as in etcd).
-fn without_value(key_value: Bytes) -> Result<Bytes, Error> {
-    Ok(KeyValue { value: Bytes::new(), ..decode_key_value(key_value)? }.encode_to_vec().into())
-}
-
-/// Answers a range under a lock that the caller holds; `current` is the newest revision that it may see.
+/// Answers a range under a lock that the caller holds; `current` is the newest revision that it may see. It has no limit of its
+/// own, since a command must not fail half-way: [`crate::cost`] bounds it before.
 pub(crate) fn range_in(
     core: &Arc<Core>,
     state: &State,
@@ -373,102 +290,97 @@ pub(crate) fn range_in(
     current: i64,
 ) -> Result<RangeReply, Error> {
     let revision = state.read_revision(request.revision, current)?;
-    let plan = Plan::new(request, revision);
+    let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
+
     if !request.count_only {
-        plan.gather(state, &plan.range, usize::MAX, &mut gathered);
+        let mut resume = plan.gather(state, &plan.keys, revision, &mut gathered);
+        while let Some(start) = resume {
+            resume = plan.gather(state, &KeyRange { start, ..plan.keys.clone() }, revision, &mut gathered);
+        }
     }
-    let count = (request.count_only || gathered.more).then(|| state.count(&plan.range, revision));
-    if plan.whole {
-        plan.finish_whole(&state.view, &mut gathered)?;
+    let count = (request.count_only || gathered.more).then(|| state.count(&plan.keys, revision));
+
+    if plan.is_sorted {
+        plan.sort(&mut gathered)?;
     }
     Ok(gathered.into_reply(current, count))
 }
 
-/// Runs a validated range request.
-pub(crate) fn range(core: &Arc<Core>, request: &RangeRequest) -> Result<RangeReply, Error> {
-    for _ in 0..RESTARTS_MAX {
-        if let Some(reply) = range_as_of(core, request, None)? {
-            return Ok(reply);
+/// Reads a validated range if it is short. `current` is the revision of its transaction, if it has one.
+pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<Ranged, Error> {
+    core.counters.ranges.fetch_add(1, Relaxed);
+    match in_turns(core, request, current, SHORT_WORK_MAX) {
+        Ok(reply) => Ok(Ranged::Done(reply)),
+        Err(Stop::Failed(error)) => Err(error),
+        Err(Stop::Long | Stop::Overtaken) => {
+            Ok(Ranged::Long(LongRange { core: core.clone(), request: request.clone(), current }))
         }
     }
-    Err(Error::Compacted)
 }
 
-/// The same as if `current` were the newest revision. `None`: compaction overtook a range that named no revision.
-pub(crate) fn range_as_of(
-    core: &Arc<Core>,
-    request: &RangeRequest,
-    current: Option<i64>,
-) -> Result<Option<RangeReply>, Error> {
-    core.counters.ranges.fetch_add(1, Relaxed);
-    let state = core.state.read();
+fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
+    let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
+    let mut state = core.state.read();
     let current = current.unwrap_or(state.revision);
     if request.revision <= 0 && current < state.compact_revision {
-        return Ok(None);
+        return Err(Stop::Overtaken);
     }
-    let single = request.range_end.is_empty();
-    let at_head = request.revision <= 0 && current == state.revision;
-    let limited = request.limit > 0 && (request.limit as usize) < KEYS_PER_TURN;
-    if single || at_head && (request.count_only || (limited && !Plan::new(request, 0).whole)) {
-        return range_in(core, &state, request, current).map(Some);
+    if request.range_end.is_empty() {
+        return Ok(range_in(core, &state, request, current)?);
     }
-    let revision = state.read_revision(request.revision, current)?;
-    drop(state);
-    range_in_turns(core, request, current, revision)
-}
 
-fn range_in_turns(
-    core: &Arc<Core>,
-    request: &RangeRequest,
-    current: i64,
-    revision: i64,
-) -> Result<Option<RangeReply>, Error> {
-    let plan = Plan::new(request, revision);
-    let overtaken = || if request.revision > 0 { Err(Error::Compacted) } else { Ok(None) };
+    let revision = state.read_revision(request.revision, current)?;
+    let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
-    let mut range = plan.range.clone();
+    let mut keys = plan.keys.clone();
     // Counting what lies behind the limit, or everything for a count, is the same walk with nothing kept.
     let mut counting = request.count_only.then_some(0i64);
     loop {
-        let state = core.state.read();
-        if revision < state.compact_revision {
-            return overtaken();
-        }
         let resume = match &mut counting {
-            Some(count) => state.count_turn(&range, revision, KEYS_PER_TURN, count),
-            None => plan.gather(&state, &range, KEYS_PER_TURN, &mut gathered),
+            Some(count) if revision == state.revision => {
+                *count = state.count(&plan.keys, revision);
+                None
+            }
+            Some(count) => state.walk_turn(&keys, revision, &mut gathered.work, |_, _| {
+                *count += 1;
+                ControlFlow::Continue(())
+            }),
+            None => plan.gather(&state, &keys, revision, &mut gathered),
         };
         if gathered.more && counting.is_none() {
             // etcd counts the whole range, not only the keys up to the limit: so counting starts at the range's first key.
-            if revision == state.revision {
-                counting = Some(state.count(&plan.range, revision));
-                break;
-            }
-            counting = Some(0);
-            range = plan.range.clone();
+            (counting, keys) = (Some(0), plan.keys.clone());
             continue;
         }
-        match resume {
-            Some(key) => range.start = key,
-            None => break,
-        }
-    }
-    if plan.whole && !request.count_only {
-        // Sorted and filtered answers are read under one view; the positions gathered in turns stay right in it
-        // unless segments were rewritten in between, so they are looked up again.
-        let state = core.state.read();
-        if revision < state.compact_revision {
-            return overtaken();
-        }
-        for (key, version) in &mut gathered.hits {
-            if let Some(found) = visible(state.index.get(key), revision) {
-                *version = *found;
-            }
-        }
-        let view = state.view.clone();
+        let Some(start) = resume else { break };
+        keys.start = start;
+
         drop(state);
-        plan.finish_whole(&view, &mut gathered)?;
+        if gathered.held_bytes() > HELD_BYTES_MAX {
+            return Err(Error::AnswerTooLarge.into());
+        }
+        if gathered.work > work_max {
+            return Err(Stop::Long);
+        }
+        state = core.state.read();
+        if revision < state.compact_revision {
+            return Err(overtaken());
+        }
     }
-    Ok(Some(gathered.into_reply(current, counting)))
+    drop(state);
+
+    if plan.is_sorted && !request.count_only {
+        let sorted_bytes = plan.sorted_bytes(&gathered);
+        let valued_bytes = if sorted_bytes > 0 { gathered.hits.len() * VALUED_HIT_BYTES } else { 0 };
+        if sorted_bytes + valued_bytes as u64 > SORTED_BYTES_MAX {
+            return Err(Error::AnswerTooLarge.into());
+        }
+        gathered.work += sorted_bytes + 8 * valued_bytes as u64 + (gathered.hits.len() * SORT_WORK) as u64;
+        if gathered.work > work_max {
+            return Err(Stop::Long);
+        }
+        plan.sort(&mut gathered)?;
+    }
+    Ok(gathered.into_reply(current, counting))
 }

@@ -5,12 +5,13 @@
 mod txns;
 pub mod upkeep;
 
-pub use crate::ranges::{KeptFiles, RangeItems, RangeReply};
+pub use crate::ranges::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
 pub use txns::{Turn, TxnReading};
 
 use crate::auth::{Act, AuthError, AuthView};
 use crate::backup::BackupView;
 use crate::compaction_hashes::HashKv;
+use crate::cost::{self, Cost};
 use crate::downgrade;
 use crate::error::Error;
 use crate::feature_level::FeatureLevel;
@@ -25,6 +26,7 @@ use crate::watch::WatchHub;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{AlarmMember, Member, RangeRequest};
 use quorate_proto::quoratepb::Caller;
+use quorate_proto::quoratepb::command::Operation;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -142,7 +144,20 @@ impl StoreReader {
 
     /// Runs a validated range request.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeReply, Error> {
-        ranges::range(&self.core, request)
+        match self.begin_range(request)? {
+            Ranged::Done(reply) => Ok(reply),
+            Ranged::Long(long) => long.run()?.ok_or(Error::Compacted),
+        }
+    }
+
+    /// As [`Self::range`], but leaves a long one to the caller.
+    pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
+        ranges::begin(&self.core, request, None)
+    }
+
+    /// The cost of a write as of what is applied; `None` if its work is above `work_max`.
+    pub fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
+        cost::estimate(&self.core, operation, work_max)
     }
 
     /// HashKV at a revision (0: the newest). Reads the whole history: not on a network thread.
@@ -215,11 +230,6 @@ impl StoreReader {
         (index, found)
     }
 
-    /// Whether the answer to [`Self::v2_get`] may be large: it is a directory. Counts as no read.
-    pub fn v2_is_directory(&self, path: &[u8]) -> bool {
-        self.core.state.read().v2.is_directory(path)
-    }
-
     /// The content of a file of the v2 tree, by its clean path. Counts as a read, as in etcd.
     pub fn v2_value(&self, path: &[u8]) -> Option<Bytes> {
         let value = self.core.state.read().v2.value(path).cloned();
@@ -282,6 +292,11 @@ impl StoreReader {
     /// Whether auth is on: one atomic load.
     pub fn auth_enabled(&self) -> bool {
         self.core.auth_mark.load(Acquire) & 1 == 1
+    }
+
+    /// A number that changes whenever users, roles or rights do: one atomic load.
+    pub fn auth_mark(&self) -> u64 {
+        self.core.auth_mark.load(Acquire)
     }
 
     /// The auth revision: one atomic load.

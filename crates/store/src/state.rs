@@ -15,7 +15,6 @@ use crate::members::Membership;
 use crate::quota::LEASE_BYTES;
 use crate::range::KeyRange;
 use crate::revlog::SegmentSet;
-use crate::shape;
 use crate::times::Times;
 use crate::v2;
 use bytes::Bytes;
@@ -23,11 +22,25 @@ use parking_lot::RwLock;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::shape;
 use quorate_proto::shape::MVCCPB_KEYVALUE;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+
+/// The work that a reader does under one hold of the lock: about a quarter of a millisecond. [`crate::cost`] explains the unit.
+pub(crate) const TURN_WORK: u64 = 1 << 20;
+
+/// The work of visiting a key in the index.
+pub(crate) fn key_work(key: &[u8]) -> u64 {
+    128 + key.len() as u64
+}
+
+/// The work of reading a version's record.
+pub(crate) fn read_work(version: &Version) -> u64 {
+    1_024 + u64::from(version.location.length)
+}
 
 /// Everything that commands change.
 pub(crate) struct State {
@@ -183,6 +196,11 @@ impl State {
         Ok(revision)
     }
 
+    /// The bytes of the record that a key had before a revision; 0 if it had none.
+    pub(crate) fn previous_bytes(&self, key: &[u8], revision: i64) -> u32 {
+        visible(self.index.get(key), revision - 1).map_or(0, |version| version.location.length)
+    }
+
     /// The stored key-value of a key as of a revision, encoded; `None` when it did not exist or is compacted away.
     pub(crate) fn key_value_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, DiskError> {
         if revision < self.compact_revision {
@@ -200,22 +218,11 @@ impl State {
             return self.index.count_live(range) as i64;
         }
         let mut count = 0;
-        self.count_turn(range, revision, usize::MAX, &mut count);
-        count
-    }
-
-    /// One turn of counting key by key; answers where to go on.
-    pub(crate) fn count_turn(
-        &self,
-        range: &KeyRange,
-        revision: i64,
-        keys_max: usize,
-        count: &mut i64,
-    ) -> Option<Bytes> {
-        self.walk_turn(range, revision, keys_max, |_, _| {
-            *count += 1;
+        self.walk(range, revision, &mut |_, version| {
+            count += i64::from(version.is_some());
             ControlFlow::Continue(())
-        })
+        });
+        count
     }
 
     /// Visits keys of a range in order, with what is visible of them at a revision. Keys of which nothing is are passed by where that
@@ -228,22 +235,22 @@ impl State {
         }
     }
 
-    /// One turn of a walk: looks at `keys_max` keys at the most, and visits those that exist at the revision. Answers the key at
-    /// which the next turn begins.
+    /// One turn of a walk: visits the keys that exist at the revision, and adds to `work` for each key that it passes. Returns the key
+    /// at which the next turn begins.
     pub(crate) fn walk_turn(
         &self,
         range: &KeyRange,
         revision: i64,
-        keys_max: usize,
+        work: &mut u64,
         mut visit: impl FnMut(&[u8], &Version) -> ControlFlow<()>,
     ) -> Option<Bytes> {
-        let (mut looked, mut resume) = (0, None);
+        let (turn_end, mut resume) = (*work + TURN_WORK, None);
         self.walk(range, revision, &mut |key, version| {
-            if looked == keys_max {
+            if *work >= turn_end {
                 resume = Some(Bytes::copy_from_slice(key));
                 return ControlFlow::Break(());
             }
-            looked += 1;
+            *work += key_work(key);
             version.map_or(ControlFlow::Continue(()), |version| visit(key, version))
         });
         resume

@@ -5,7 +5,7 @@
 
 mod choosing;
 
-pub(crate) use choosing::{Choosing, Step};
+pub(crate) use choosing::{Choosing, Step, ends_comparison};
 
 use crate::answer::{
     DeleteAnswer, OperationAnswer, PutAnswer, TAG_PREVIOUS_OF_DELETION, TAG_PREVIOUS_OF_PUT, TxnAnswer,
@@ -45,7 +45,7 @@ impl From<DiskError> for Failure {
 pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
     let mut choosing = Choosing::new(request);
     loop {
-        if let Some(steps) = choosing.turn(state, state.revision, usize::MAX)? {
+        if let Some(steps) = choosing.turn(state, state.revision, &mut { u64::MAX })? {
             return Ok(steps);
         }
     }
@@ -129,11 +129,10 @@ pub(crate) fn put(
     };
     let (mut value, mut lease) = (request.value.clone(), request.lease);
     if keeps_previous(request)
-        && let Some(stored) = change.state.key_value_at(&request.key, change.state.revision)?
+        && let Some(kept) = visible(change.state.index.get(&request.key), change.state.revision)
     {
-        let kept = decode_key_value(stored)?;
         if request.ignore_value {
-            value = kept.value;
+            value = decode_key_value(change.state.view.read(kept.location)?.key_value)?.value;
         }
         if request.ignore_lease {
             lease = kept.lease;
@@ -168,7 +167,7 @@ fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let behind = first_change.map_or(&[][..], |first| &steps[first + 1..]);
     behind.iter().any(|step| match step {
         Step::Range(range) => answer && reads_values(range),
-        Step::Put(put) => keeps_previous(put),
+        Step::Put(put) => put.ignore_value,
         Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => false,
     })
 }
@@ -182,7 +181,7 @@ pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], an
     for step in steps {
         match step {
             Step::Range(range) if reads_values(range) => drop(range_in(core, state, range, state.revision)?),
-            Step::Put(put) if keeps_previous(put) => drop(state.key_value_at(&put.key, state.revision)?),
+            Step::Put(put) if put.ignore_value => drop(state.key_value_at(&put.key, state.revision)?),
             _ => {}
         }
     }

@@ -32,7 +32,7 @@ impl Member {
 
     fn apply(&mut self, operation: Operation) -> ReplyBody {
         self.index += 1;
-        let command = Command { id: 1, operation: Some(operation), caller: None };
+        let command = Command { id: 1, operation: Some(operation), caller: None, allowance: None };
         let batch = CommandBatch { commands: vec![command] }.encode_to_vec();
         let mut outcome = self.store.apply_commands(self.index, 1, batch.into(), &|_| true).unwrap();
         outcome.replies.pop().expect("an answer").1.expect("it can be done").body
@@ -149,6 +149,7 @@ fn a_large_transaction_is_read_in_turns_as_of_one_revision() {
         match reading.turn(&reader).unwrap() {
             Turn::Done(answered) => break answered,
             Turn::Overtaken => panic!("nothing was compacted"),
+            Turn::Needs(long) => reading.found(long.run().unwrap().expect("nothing was compacted")),
             Turn::GoesOn => {
                 member.apply(Operation::Put(PutRequest { key: key(turns), ..PutRequest::default() }));
                 member.apply(Operation::DeleteRange(DeleteRangeRequest {
@@ -178,14 +179,4 @@ fn compaction_that_overtakes_a_reading_is_told() {
         let old = TxnRequest { success: vec![operation(Request::RequestRange(old))], ..TxnRequest::default() };
         assert_eq!(reader.read_txn(&old).unwrap_err(), Error::Compacted);
     }
-}
-
-#[test]
-fn what_a_transaction_looks_at_is_counted() {
-    let (member, request) = large();
-    let reader = member.store.reader();
-    assert_eq!(reader.keys_looked_at(&request), 30_000);
-    let nested = operation(Request::RequestTxn(request.clone()));
-    let branches = TxnRequest { success: vec![nested.clone(), nested.clone()], failure: vec![nested], ..request };
-    assert_eq!(reader.keys_looked_at(&branches), 70_000, "the larger branch");
 }

@@ -102,7 +102,9 @@ fn commands() -> Vec<Operation> {
 }
 
 fn batch(operation: Operation) -> Bytes {
-    CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None }] }.encode_to_vec().into()
+    CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }] }
+        .encode_to_vec()
+        .into()
 }
 
 /// A store with a past: sealed and growing segments, dead records, leases, members, a later generation.
@@ -114,7 +116,7 @@ fn sample() -> (MemoryDisk, Store) {
     }
     let member = Member { id: 3, name: "three".into(), peer_ur_ls: vec!["http://h:1".into()], ..Member::default() };
     let change = Operation::MemberChange(MemberChange { member: Some(member), ..MemberChange::default() });
-    let change = Command { id: 1, operation: Some(change), caller: None }.encode_to_vec().into();
+    let change = Command { id: 1, operation: Some(change), caller: None, allowance: None }.encode_to_vec().into();
     let conf_state = ConfState { voters: vec![3], ..ConfState::default() };
     store.apply_members(1_000, 1, Ok(conf_state), &change, &|_| true);
     while store.maintain(600).unwrap() {}

@@ -232,7 +232,9 @@ impl Bench {
 
     fn apply(&mut self, operation: Operation) -> Result<Reply, Error> {
         self.index += 1;
-        let batch = CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None }] };
+        let batch = CommandBatch {
+            commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }],
+        };
         let bytes = Bytes::from(batch.encode_to_vec());
         let mut answers = [&mut self.busy, &mut self.quiet].map(|store| {
             let outcome = store.apply_commands(self.index, 1, bytes.clone(), &|_| true).unwrap();
@@ -352,7 +354,7 @@ impl Bench {
         let read =
             reader.begin_txn_unless_it_writes(&request).map(|mut reading| match reading.turn(&reader).unwrap() {
                 Turn::Done(answered) => answered.into_response().unwrap(),
-                Turn::GoesOn | Turn::Overtaken => panic!("a small transaction is read in one turn"),
+                Turn::GoesOn | Turn::Needs(_) | Turn::Overtaken => panic!("a small transaction is read in one turn"),
             });
         assert_eq!(read.is_some(), !writes);
         let reply = self.apply(Operation::Txn(request)).unwrap();

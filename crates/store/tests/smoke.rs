@@ -7,10 +7,10 @@ use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest, R
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
+use quorate_proto::shape::TXN_LEVELS_MAX;
 use quorate_store::disk::Disk;
 use quorate_store::range::KeyRange;
 use quorate_store::revlog::RevLogConfig;
-use quorate_store::shape::TXN_LEVELS_MAX;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use quorate_testing::MemoryDisk;
@@ -22,7 +22,9 @@ fn open(disk: &Arc<MemoryDisk>) -> Store {
 }
 
 fn apply(store: &mut Store, index: u64, operation: Operation) {
-    let batch = CommandBatch { commands: vec![Command { id: index, operation: Some(operation), caller: None }] };
+    let batch = CommandBatch {
+        commands: vec![Command { id: index, operation: Some(operation), caller: None, allowance: None }],
+    };
     let outcome = store.apply_commands(index, 1, batch.encode_to_vec().into(), &|_| true).unwrap();
     assert!(outcome.replies[0].1.is_ok(), "{:?}", outcome.replies);
 }

@@ -36,7 +36,9 @@ impl Writer {
 
     fn apply(&mut self, operation: Operation) {
         self.index += 1;
-        let batch = CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None }] };
+        let batch = CommandBatch {
+            commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }],
+        };
         let outcome = self.store.apply_commands(self.index, 1, batch.encode_to_vec().into(), &|_| true).unwrap();
         assert!(outcome.replies[0].1.is_ok(), "{:?}", outcome.replies[0].1);
     }
@@ -522,4 +524,24 @@ fn a_receiver_on_another_thread_misses_nothing() {
         }
     }
     assert_eq!(receiving.join().unwrap(), (2..=5_001).collect::<Vec<_>>());
+}
+
+/// The queues of all streams have one bound. A stream that loses its queue reads the same events from history.
+#[test]
+fn a_stream_that_takes_nothing_while_much_is_queued_loses_no_event() {
+    let mut writer = Writer::new();
+    let (idle, busy) = (writer.stream(ROOMY), writer.stream(ROOMY));
+    idle.create(spec(one("small"), 0)).unwrap();
+    busy.create(spec(one("large"), 0)).unwrap();
+    writer.put("small", "first");
+
+    let value = Bytes::from(vec![7; 1 << 20]);
+    for _ in 0..140 {
+        writer.put("large", value.clone());
+        drain(&busy, 1 << 20);
+    }
+    assert_eq!(writer.store.reader().watch_hub().slow_watchers(), 1);
+
+    writer.put("small", "second");
+    assert_eq!(drain(&idle, 1 << 20).into_values().collect::<Vec<_>>(), [[2, 143]]);
 }

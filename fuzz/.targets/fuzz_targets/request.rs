@@ -12,7 +12,7 @@ use libfuzzer_sys::fuzz_target;
 use prost::Message;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::shape::ETCDSERVERPB_TXNREQUEST;
-use quorate_store::shape::check;
+use quorate_proto::shape::check;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -24,7 +24,7 @@ use exposition::Exposition;
 use parking_lot::Mutex;
 use promotions::RefusedPromotions;
 use quorate_net::grpc::status::Code;
-use quorate_net::method::Method;
+use quorate_proto::method::Method;
 use quorate_store::operation_counts::OperationCounts;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! Frames between members: length, checksum, bytes. Length first checked, then room made, so that garbage costs nothing.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_store::shape::NoMessage;
+use quorate_proto::shape::NoMessage;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 

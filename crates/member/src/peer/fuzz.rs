@@ -15,7 +15,7 @@ use quorate_proto::quoratepb::{
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseDeadline, LeaseUpdate, LeaseUpdateAck};
 use quorate_proto::quoratepb::{LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests};
 use quorate_proto::shape::QUORATEPB_PEERMESSAGE;
-use quorate_store::shape::{Malformed, NoMessage, TXN_LEVELS_MAX};
+use quorate_proto::shape::{Malformed, NoMessage, TXN_LEVELS_MAX};
 
 const LENGTH_MAX: usize = 20_000;
 
@@ -27,8 +27,8 @@ fn messages() -> Vec<PeerMessage> {
     let nested = RequestOp { request: Some(Request::RequestTxn(inner)) };
     let txn = TxnRequest { success: vec![nested, operation], ..TxnRequest::default() };
     let commands = vec![
-        Command { id: 1, operation: Some(Operation::Put(put)), caller: None },
-        Command { id: 2, operation: Some(Operation::Txn(txn)), caller: None },
+        Command { id: 1, operation: Some(Operation::Put(put)), caller: None, allowance: None },
+        Command { id: 2, operation: Some(Operation::Txn(txn)), caller: None, allowance: None },
     ];
     let data = Bytes::from(CommandBatch { commands: commands.clone() }.encode_to_vec());
     let entry = |index| LogEntry { term: 3, index, data: data.clone(), ..LogEntry::default() };

@@ -8,8 +8,10 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::bounds::MessageBounds;
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::load::{Held, Opened};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -63,10 +65,7 @@ impl Answer {
 
     /// The only message of a unary call.
     pub async fn only(self, bytes_max: usize) -> Result<Bytes, Status> {
-        let mut messages = self.messages(bytes_max);
-        let message = messages.next().await?;
-        messages.next().await?;
-        message.ok_or_else(|| Status::new(Code::Internal, "the server answered nothing"))
+        self.messages(bytes_max).only().await
     }
 
     /// The messages of a stream, each no longer than `bytes_max`.
@@ -75,7 +74,7 @@ impl Answer {
         let encoding = encoding.filter(|name| *name != "identity").map(str::to_owned);
         let outcome = Arc::new(Mutex::new(self.is_over.then_some(Ok(()))));
         let tail = Tail { body: self.body, outcome: outcome.clone() };
-        Messages { reader: MessageReader::new(tail, bytes_max, encoding), outcome }
+        Messages { reader: MessageReader::new(tail, bytes_max, encoding), outcome, connection: None, partial: None }
     }
 
     /// The bytes as they come, to be given on.
@@ -96,55 +95,40 @@ impl Answer {
     }
 }
 
-/// Follows framed messages that pass, without holding them.
-struct MessageBounds {
-    bytes_max: usize,
-    /// The beginning of a frame's head.
-    head: Vec<u8>,
-    /// Bytes of the current message still to come.
-    left: usize,
-}
-
-impl MessageBounds {
-    fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, head: Vec::with_capacity(quorate_net::grpc::request::FRAME_HEAD_BYTES), left: 0 }
-    }
-
-    /// How many messages end in the next bytes; an error if one is too long.
-    fn check(&mut self, mut bytes: &[u8]) -> Result<u64, Status> {
-        let mut messages = 0;
-        loop {
-            let passed = self.left.min(bytes.len());
-            self.left -= passed;
-            bytes = &bytes[passed..];
-            if self.left == 0 && self.head.len() == quorate_net::grpc::request::FRAME_HEAD_BYTES {
-                messages += 1;
-                self.head.clear();
-            }
-            let Some((&byte, rest)) = bytes.split_first() else { return Ok(messages) };
-            self.head.push(byte);
-            bytes = rest;
-            if let &[_, a, b, c, d] = &self.head[..] {
-                self.left = u32::from_be_bytes([a, b, c, d]) as usize;
-                if self.left > self.bytes_max {
-                    let text = format!("grpc: received message larger than max ({} vs. {})", self.left, self.bytes_max);
-                    return Err(Status::new(Code::ResourceExhausted, text));
-                }
-            }
-        }
-    }
-}
-
 /// The messages of an answer.
 pub struct Messages {
     reader: MessageReader<Tail>,
     outcome: Arc<Mutex<Option<Result<(), Status>>>>,
+    connection: Option<Opened>,
+    /// Counts the message that is arriving.
+    partial: Option<Held>,
 }
 
 impl Messages {
+    /// Counts each message as an answer to this connection, from its first byte until it is dropped.
+    pub fn count_for(&mut self, connection: Opened) {
+        self.connection = Some(connection);
+    }
+
+    /// The only message of a unary call.
+    pub async fn only(mut self) -> Result<Bytes, Status> {
+        let message = self.next().await?;
+        self.next().await?;
+        message.ok_or_else(|| Status::new(Code::Internal, "the server answered nothing"))
+    }
+
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        let polled = self.reader.poll_message(cx);
+        let Some(connection) = &self.connection else { return polled };
+
+        self.partial = None;
+        self.partial = connection.waits(self.reader.partial_bytes());
+        polled.map_ok(|message| connection.keep_answer(message))
+    }
+
     /// The next message; `None`: the call ended well.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        match poll_fn(|cx| self.reader.poll_message(cx)).await {
+        match poll_fn(|cx| self.poll_message(cx)).await {
             Some(Ok(message)) => Ok(Some(message)),
             // A message that breaks off has its reason in how the call ended.
             Some(Err(status)) => match self.outcome.lock().take() {
@@ -180,22 +164,5 @@ impl Body for Tail {
             }
             None => Poll::Ready(None),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_that_pass_are_counted_and_bounded() {
-        let wire: &[u8] = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x01x";
-        for cut in 0..=wire.len() {
-            let mut bounds = MessageBounds::new(3);
-            let counted = bounds.check(&wire[..cut]).expect("short") + bounds.check(&wire[cut..]).expect("short");
-            assert_eq!(counted, 3, "cut at {cut}");
-        }
-        let status = MessageBounds::new(2).check(wire).expect_err("too long");
-        assert_eq!(status.message, "grpc: received message larger than max (3 vs. 2)");
     }
 }

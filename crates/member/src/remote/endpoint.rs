@@ -13,15 +13,15 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use quorate_net::grpc::request::framed;
-use quorate_net::method::Method;
 use quorate_net::tls::TlsDialer;
+use quorate_proto::method::Method;
 use quorate_text::urls::Address;
 use std::convert::Infallible;
 use std::error::Error;
 use std::time::{Duration, Instant};
 
 /// Bytes that a server may send on one stream ahead of being read.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Bytes of a request that wait for the server to take them.

@@ -8,5 +8,5 @@ mod endpoint;
 mod pool;
 
 pub use answer::{Answer, Messages};
-pub use endpoint::{RemoteSettings, message_body};
+pub use endpoint::{RemoteSettings, STREAM_WINDOW_BYTES, message_body};
 pub use pool::{Conversation, Remote, Repeat};

@@ -14,7 +14,7 @@ pub use stages::{FollowedCommand, FollowedCommands, READ_BARRIER, Stages, stage}
 
 use crate::metrics::Metrics;
 use quorate_net::grpc::status::Code;
-use quorate_net::method::Method;
+use quorate_proto::method::Method;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::mpsc::{Receiver, Sender, channel};

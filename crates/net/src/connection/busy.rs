@@ -3,14 +3,21 @@
 use crate::grpc::body::{ReplyBody, refused};
 use crate::grpc::head::{content_type, full_path, is_grpc};
 use crate::grpc::room::NO_ROOM;
-use crate::method::Method;
 use crate::reply::refusal;
 use crate::shares::Need;
 use http::{Request, Response, StatusCode};
+use quorate_proto::method::Method;
 
 /// How much depends on a request, as far as its path tells.
 pub(super) fn need<B>(request: &Request<B>) -> Need {
-    Method::find(full_path(request)).map_or(Need::Ordinary, Method::need)
+    if Method::find(full_path(request)).is_some_and(Method::is_vital) { Need::Vital } else { Need::Ordinary }
+}
+
+/// The memory of a request's head, as HTTP/2 measures it.
+pub(super) fn head_bytes<B>(request: &Request<B>) -> usize {
+    let fields = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32);
+    let authority = request.uri().authority().map_or(0, |authority| authority.as_str().len());
+    authority + full_path(request).len() + fields.sum::<usize>()
 }
 
 /// What a request is told when too many go on.

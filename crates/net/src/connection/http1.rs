@@ -66,7 +66,7 @@ where
                 // `converse` finds it there, and this is dropped with hyper's part.
                 return pending().await;
             }
-            Ok::<_, Infallible>(response.map(|body| call.answer(body)))
+            Ok::<_, Infallible>(response.map(|body| call.answer(body, None)))
         }
     });
     loop {

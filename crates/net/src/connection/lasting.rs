@@ -4,7 +4,7 @@
 
 use super::Rewound;
 use super::head::{Clock, begin_head};
-use crate::grpc::body::{BrokenOff, ReplyBody};
+use crate::grpc::body::ReplyBody;
 use crate::load::{Held, Opened};
 use bytes::{Bytes, BytesMut};
 use http::Response;
@@ -132,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Lasting<S> {
                         self.held = self.connection.waits(self.waiting.capacity());
                     }
                 }
-                Poll::Ready(Some(Err(BrokenOff))) => self.is_broken_off = true,
+                Poll::Ready(Some(Err(_))) => self.is_broken_off = true,
                 Poll::Ready(None) => {
                     self.waiting.extend_from_slice(b"0\r\n\r\n");
                     self.is_whole = true;

@@ -30,25 +30,23 @@ pub enum Sent {
         body: Option<Incoming>,
         /// Whether the client sends the rest without being asked to.
         comes: bool,
-        /// The number of the connection.
-        connection: u32,
     },
 }
 
 impl Sent {
-    /// The body of a request that is still to be read from the connection of that number.
-    pub fn arriving(request: Request<Incoming>, connection: u32) -> Request<Self> {
+    /// The body of a request that is still to be read from its connection.
+    pub fn arriving(request: Request<Incoming>) -> Request<Self> {
         let comes = request.version() == Version::HTTP_2 || !request.headers().contains_key(EXPECT);
         request.map(|body| match body.is_end_stream() {
             true => Self::Whole(Bytes::new()),
-            false => Self::Arriving { body: Some(body), comes, connection },
+            false => Self::Arriving { body: Some(body), comes },
         })
     }
 }
 
 impl Drop for Sent {
     fn drop(&mut self) {
-        let Self::Arriving { body, comes: true, .. } = self else { return };
+        let Self::Arriving { body, comes: true } = self else { return };
         let Some(mut body) = body.take().filter(|body| !body.is_end_stream()) else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         runtime.spawn(timeout(TIME_MAX, async move {

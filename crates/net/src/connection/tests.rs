@@ -50,7 +50,7 @@ impl Echo {
                     let _ = stopping.wait_for(|stop| *stop).await;
                     Err(Status::new(Code::Unavailable, "etcdserver: server stopped"))
                 };
-                ReplyBody::Stream(futures::stream::once(stopped).boxed())
+                ReplyBody::stream(futures::stream::once(stopped).boxed())
             }
             "/counted" => {
                 let chunks = self.chunks.clone();
@@ -58,7 +58,7 @@ impl Echo {
                     chunks.fetch_add(1, Ordering::SeqCst);
                     Ok(Chunk { bytes: vec![0; CHUNK_BYTES].into(), messages: 1 })
                 };
-                ReplyBody::Stream(futures::stream::repeat_with(chunk).boxed())
+                ReplyBody::stream(futures::stream::repeat_with(chunk).boxed())
             }
             "/lines" => {
                 let second = async {

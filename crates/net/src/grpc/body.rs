@@ -1,6 +1,7 @@
 //! What a response carries: one message, a stream of them, or plain HTTP content.
 
-use crate::grpc::status::{Status, ok_trailers};
+use crate::grpc::bounds::MessageBounds;
+use crate::grpc::status::{Code, Status, ok_trailers};
 use bytes::Bytes;
 use futures::Stream;
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -44,8 +45,8 @@ pub enum ReplyBody {
     Message(Bytes),
     /// What is left of [`Self::Message`] when the message is out.
     OkTrailers,
-    /// Chunks as they come; then trailers with the outcome.
-    Stream(ChunkStream),
+    /// Chunks as they come; then trailers with the outcome, or a reset if a message is incomplete.
+    Stream(ChunkStream, MessageBounds),
     /// Content of a plain HTTP response.
     Content(Bytes),
     /// Content that comes in pieces, without trailers.
@@ -56,11 +57,31 @@ pub enum ReplyBody {
     Switched(Successor),
 }
 
+impl ReplyBody {
+    /// The body of a streamed answer.
+    pub fn stream(chunks: ChunkStream) -> Self {
+        Self::Stream(chunks, MessageBounds::new(usize::MAX))
+    }
+}
+
+type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The error that makes hyper reset a stream. Trailers inside a message would reach gRPC-Go's callers as "unexpected EOF".
+fn reset(code: Code) -> BodyError {
+    // gRPC maps these reasons back to the codes. REFUSED_STREAM would stand for Unavailable, but clients repeat writes after it.
+    let reason = match code {
+        Code::Canceled | Code::DeadlineExceeded => h2::Reason::CANCEL,
+        Code::ResourceExhausted => h2::Reason::ENHANCE_YOUR_CALM,
+        _ => h2::Reason::INTERNAL_ERROR,
+    };
+    Box::new(h2::Error::from(reason))
+}
+
 impl Body for ReplyBody {
     type Data = Bytes;
-    type Error = BrokenOff;
+    type Error = BodyError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BrokenOff>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let body = self.get_mut();
         let trailers: HeaderMap = match body {
             Self::Empty | Self::Switched(_) => return Poll::Ready(None),
@@ -86,11 +107,19 @@ impl Body for ReplyBody {
                 if !matches!(next, Some(Ok(_))) {
                     *body = Self::Empty;
                 }
-                return Poll::Ready(next.map(|piece| piece.map(Frame::data)));
+                return Poll::Ready(next.map(|piece| piece.map(Frame::data).map_err(BodyError::from)));
             }
             Self::OkTrailers => ok_trailers(),
-            Self::Stream(stream) => match ready!(stream.as_mut().poll_next(cx)) {
-                Some(Ok(chunk)) => return Poll::Ready(Some(Ok(Frame::data(chunk.bytes)))),
+            Self::Stream(stream, bounds) => match ready!(stream.as_mut().poll_next(cx)) {
+                Some(Ok(chunk)) => {
+                    bounds.check(&chunk.bytes).expect("no length is above the bound");
+                    return Poll::Ready(Some(Ok(Frame::data(chunk.bytes))));
+                }
+                end if bounds.is_inside() => {
+                    *body = Self::Empty;
+                    let code = end.and_then(Result::err).map_or(Code::Internal, |status| status.code);
+                    return Poll::Ready(Some(Err(reset(code))));
+                }
                 Some(Err(status)) => status.trailers(),
                 None => ok_trailers(),
             },
@@ -103,7 +132,7 @@ impl Body for ReplyBody {
         match self {
             Self::Empty | Self::Switched(_) => true,
             Self::Content(bytes) => bytes.is_empty(),
-            Self::Message(_) | Self::OkTrailers | Self::Stream(_) | Self::Text(_) | Self::Events(_) => false,
+            Self::Message(_) | Self::OkTrailers | Self::Stream(..) | Self::Text(_) | Self::Events(_) => false,
         }
     }
 
@@ -117,7 +146,7 @@ impl Body for ReplyBody {
                 hint.set_lower(bytes.len() as u64);
                 hint
             }
-            Self::OkTrailers | Self::Stream(_) | Self::Text(_) | Self::Events(_) => SizeHint::new(),
+            Self::OkTrailers | Self::Stream(..) | Self::Text(_) | Self::Events(_) => SizeHint::new(),
         }
     }
 }
@@ -171,7 +200,7 @@ mod tests {
             Err(Status::new(Code::DataLoss, "etcdserver: corrupt cluster")),
             Ok(Chunk { bytes: Bytes::from_static(b"never sent"), messages: 1 }),
         ]);
-        let (data, trailers) = frames(ReplyBody::Stream(chunks.boxed())).await;
+        let (data, trailers) = frames(ReplyBody::stream(chunks.boxed())).await;
         assert_eq!(data, [&b"1"[..]]);
         assert_eq!(trailers.unwrap()[GRPC_STATUS], "15");
     }

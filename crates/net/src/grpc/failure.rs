@@ -1,59 +1,6 @@
-//! Failures as gRPC statuses, with the codes and texts that etcd's clients compare: the store's, and those of calls.
+//! Failures of calls, with the codes and texts that etcd's clients compare.
 
 use super::status::{Code, Status};
-use quorate_store::auth::AuthError;
-use quorate_store::error::Error;
-
-impl From<Error> for Status {
-    fn from(error: Error) -> Self {
-        let code = match error {
-            Error::Auth(error) => return error.into(),
-            Error::KeyNotFound | Error::InvalidDowngradeTarget => Code::InvalidArgument,
-            Error::Compacted | Error::FutureRevision | Error::LeaseTtlTooLarge => Code::OutOfRange,
-            Error::NoSpace => Code::ResourceExhausted,
-            Error::LeaseNotFound | Error::MemberNotFound => Code::NotFound,
-            Error::Corrupt => Code::DataLoss,
-            // etcd hands out its client's error here, which has no code on the wire.
-            Error::NotEnoughStartedMembers => Code::Unknown,
-            Error::LeaseExists
-            | Error::MemberExists
-            | Error::PeerUrlExists
-            | Error::MemberNotLearner
-            | Error::TooManyLearners
-            | Error::ClusterVersionUnavailable
-            | Error::DowngradeInProcess
-            | Error::UnknownCommand
-            | Error::NoInflightDowngrade => Code::FailedPrecondition,
-        };
-        Self::new(code, error.to_string())
-    }
-}
-
-impl From<AuthError> for Status {
-    fn from(error: AuthError) -> Self {
-        let code = match error {
-            AuthError::UserEmpty
-            | AuthError::RoleEmpty
-            | AuthError::AuthFailed
-            | AuthError::PermissionNotGiven
-            | AuthError::InvalidAuthManagement
-            | AuthError::AuthOldRevision => Code::InvalidArgument,
-            AuthError::PermissionDenied => Code::PermissionDenied,
-            AuthError::InvalidAuthToken => Code::Unauthenticated,
-            AuthError::NoPasswordUser => Code::Unknown,
-            AuthError::RootUserNotExist
-            | AuthError::RootRoleNotExist
-            | AuthError::UserAlreadyExist
-            | AuthError::UserNotFound
-            | AuthError::RoleAlreadyExist
-            | AuthError::RoleNotFound
-            | AuthError::RoleNotGranted
-            | AuthError::PermissionNotGranted
-            | AuthError::AuthNotEnabled => Code::FailedPrecondition,
-        };
-        Self::new(code, error.to_string())
-    }
-}
 
 pub(super) const fn fixed(code: Code, text: &'static str) -> Status {
     Status { code, message: std::borrow::Cow::Borrowed(text) }
@@ -85,35 +32,3 @@ pub const WRONG_DOWNGRADE_VERSION: Status =
     fixed(Code::InvalidArgument, "etcdserver: wrong downgrade target version format");
 pub const UNKNOWN_METHOD: Status = fixed(Code::Unknown, "etcdserver: unknown method");
 pub const UNHEALTHY: Status = fixed(Code::Unavailable, "etcdserver: unhealthy cluster");
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_store_outcome_keeps_its_text() {
-        for (error, code) in [
-            (Error::KeyNotFound, Code::InvalidArgument),
-            (Error::Compacted, Code::OutOfRange),
-            (Error::FutureRevision, Code::OutOfRange),
-            (Error::NoSpace, Code::ResourceExhausted),
-            (Error::LeaseNotFound, Code::NotFound),
-            (Error::LeaseExists, Code::FailedPrecondition),
-            (Error::LeaseTtlTooLarge, Code::OutOfRange),
-            (Error::Corrupt, Code::DataLoss),
-            (Error::MemberExists, Code::FailedPrecondition),
-            (Error::PeerUrlExists, Code::FailedPrecondition),
-            (Error::MemberNotFound, Code::NotFound),
-            (Error::MemberNotLearner, Code::FailedPrecondition),
-            (Error::TooManyLearners, Code::FailedPrecondition),
-            (Error::NotEnoughStartedMembers, Code::Unknown),
-            (Error::ClusterVersionUnavailable, Code::FailedPrecondition),
-            (Error::InvalidDowngradeTarget, Code::InvalidArgument),
-            (Error::DowngradeInProcess, Code::FailedPrecondition),
-            (Error::NoInflightDowngrade, Code::FailedPrecondition),
-        ] {
-            let text = error.to_string();
-            assert_eq!(Status::from(error), Status::new(code, text));
-        }
-    }
-}

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
 };
 use quorate_proto::shape::ETCDSERVERPB_TXNREQUEST;
-use quorate_store::shape::{Malformed, check};
+use quorate_proto::shape::{Malformed, check};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -54,12 +54,12 @@ fn what_the_scanner_lets_through_can_be_decoded_safely() {
             bytes = within(branch, &within(0x22, &bytes));
         }
         match check(&bytes, &ETCDSERVERPB_TXNREQUEST, LEVELS_MAX) {
-            Ok(()) => {
+            Ok(_) => {
                 fine += 1;
                 if let Ok(request) = TxnRequest::decode(&bytes[..]) {
                     assert!(levels(&request) <= LEVELS_MAX, "seed {seed}");
                     let encoded = request.encode_to_vec();
-                    assert_eq!(check(&encoded, &ETCDSERVERPB_TXNREQUEST, LEVELS_MAX), Ok(()), "seed {seed}");
+                    assert!(check(&encoded, &ETCDSERVERPB_TXNREQUEST, LEVELS_MAX).is_ok(), "seed {seed}");
                     assert_eq!(TxnRequest::decode(&encoded[..]).as_ref(), Ok(&request), "seed {seed}");
                 }
             }

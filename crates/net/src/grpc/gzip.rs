@@ -32,7 +32,8 @@ pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status
         ));
     }
     match read {
-        Ok(_) => Ok(Bytes::from(out)),
+        // Without spare room, since only the length is counted.
+        Ok(_) => Ok(Bytes::from(out.into_boxed_slice())),
         Err(error) => {
             let cause = match error.kind() {
                 ErrorKind::UnexpectedEof => "unexpected EOF",

@@ -4,6 +4,7 @@
 //! answers sent piece by piece are exactly those that etcd's clients expect, at the least cost per call.
 
 pub mod body;
+pub mod bounds;
 pub mod failure;
 #[cfg(test)]
 mod fuzz;

@@ -1,22 +1,29 @@
 //! Taking messages out of a request's body.
 //!
-//! A message's announced length is judged before its bytes are read, so what a caller announces costs no memory. A
-//! message that arrived in one piece is not copied.
+//! A message's announced length is judged before its bytes are read, so what a caller announces costs no memory. A client's
+//! message is counted from its first byte until its last part is dropped, also when it was inflated.
 
 use crate::grpc::gzip;
-use crate::grpc::room::{Arriving, NO_ROOM, Room, TOO_SLOW};
+use crate::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
 use crate::grpc::status::{Code, Status};
+use crate::load::Opened;
+use crate::turns;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::Body;
 use prost::Message;
 use quorate_proto::shape::MessageShape;
-use quorate_store::shape::{self, Malformed};
+use quorate_proto::shape::{self, Malformed};
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// Flag byte and length in front of each message.
 pub const FRAME_HEAD_BYTES: usize = 5;
+
+/// Inflating a byte takes so many times as long as making a byte of an answer.
+const INFLATE_FACTOR: u64 = 2;
+
+type Turn = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// The messages of one request.
 pub struct MessageReader<B> {
@@ -32,9 +39,13 @@ pub struct MessageReader<B> {
     /// A message that arrives in pieces: in a box, since most do not. Never holds more than its announced length and the piece that
     /// completed it.
     partial: Option<Box<BytesMut>>,
-    /// Where messages in pieces take room.
-    room: Option<Room>,
+    /// The client whose messages these are.
+    connection: Option<Opened>,
     arriving: Option<Arriving>,
+    /// A compressed message, and its turn to be inflated.
+    packed: Option<Box<(Bytes, Turn)>>,
+    /// Whether `buffered` is counted.
+    is_rest_kept: bool,
     is_unary: bool,
     ended: bool,
 }
@@ -54,22 +65,36 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             may_be_packed,
             buffered: Bytes::new(),
             partial: None,
-            room: None,
+            connection: None,
             arriving: None,
+            packed: None,
+            is_rest_kept: false,
             is_unary: false,
             ended: false,
         }
     }
 
-    /// Has messages that arrive in pieces take room.
-    pub fn within(self, room: Room) -> Self {
-        Self { room: Some(room), ..self }
+    /// Counts the messages for a client's connection.
+    pub fn within(self, connection: Opened) -> Self {
+        Self { connection: Some(connection), ..self }
+    }
+
+    /// The memory of a message whose rest is to come, in bytes.
+    pub fn partial_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, |partial| partial.capacity())
     }
 
     /// The next message; `None`: the caller said all it had to say. After an error nothing more can be read.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
+            if let Some(packed) = &mut self.packed {
+                ready!(packed.1.as_mut().poll(cx));
+                let message = std::mem::take(&mut packed.0);
+                self.packed = None;
+                return Poll::Ready(Some(self.inflate(&message)));
+            }
             match self.take_buffered() {
+                Ok(None) if self.packed.is_some() => continue,
                 Ok(None) => {}
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Err(status) => return Poll::Ready(Some(Err(status))),
@@ -135,6 +160,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
 
     /// Puts a piece to what is there; whether there was room.
     fn push(&mut self, data: Bytes) -> bool {
+        self.is_rest_kept = false;
         if self.held().is_empty() {
             self.buffered = data;
             return true;
@@ -165,8 +191,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         // As much again as has arrived, so that what is only announced takes no room.
         let whole = announced(held).unwrap_or(0).min(self.message_bytes_max as usize) + FRAME_HEAD_BYTES;
         let bytes = bytes.max(whole.min(2 * bytes));
-        if let Some(room) = &self.room
-            && !Arriving::hold(&mut self.arriving, room, bytes)
+        if let Some(connection) = &self.connection
+            && !Arriving::hold(&mut self.arriving, connection, bytes)
         {
             return false;
         }
@@ -205,7 +231,32 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         let is_packed = self.buffered[0] == 1;
         self.buffered.advance(FRAME_HEAD_BYTES);
         let message = self.buffered.split_to(length);
-        if is_packed { gzip::unpacked(&message, self.message_bytes_max as usize).map(Some) } else { Ok(Some(message)) }
+        let Some(connection) = &self.connection else {
+            return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
+        };
+
+        // The rest waits for as long as the client takes no answers.
+        let message = connection.keep_request(message).ok_or(NO_ROOM)?;
+        if self.buffered.is_empty() || self.is_unary {
+            self.buffered = Bytes::new();
+        } else if !std::mem::replace(&mut self.is_rest_kept, true) {
+            self.buffered = connection.keep_request(std::mem::take(&mut self.buffered)).ok_or(NO_ROOM)?;
+        }
+
+        if is_packed {
+            self.packed = Some(Box::new((message, Box::pin(turns::next(connection.number())))));
+            return Ok(None);
+        }
+        Ok(Some(message))
+    }
+
+    fn inflate(&self, message: &[u8]) -> Result<Bytes, Status> {
+        let bytes_max = self.message_bytes_max as usize;
+        let inflated = gzip::unpacked(message, bytes_max);
+        let Some(connection) = &self.connection else { return inflated };
+
+        turns::made(INFLATE_FACTOR * (message.len() + inflated.as_ref().map_or(bytes_max, Bytes::len)) as u64);
+        connection.keep_request(inflated?).ok_or(NO_ROOM)
     }
 }
 
@@ -230,18 +281,25 @@ pub fn decode<M: Message + Default>(
     shape: &'static MessageShape,
     txn_levels_max: usize,
 ) -> Result<M, Status> {
-    if let Err(malformed) = shape::check(&bytes, shape, txn_levels_max) {
-        return Err(match malformed {
-            Malformed::Wire => unparsable(),
-            Malformed::TooDeep => Status::new(
-                Code::Internal,
-                "grpc: error unmarshalling request: proto: exceeded maximum recursion depth",
-            ),
-            Malformed::TooManyTxnLevels => {
-                Status::new(Code::InvalidArgument, "etcdserver: too many operations in txn request")
-            }
-        });
-    }
+    check(&bytes, shape, txn_levels_max)?;
+    decode_checked(bytes)
+}
+
+/// Looks at a message's shape. Returns the bytes that the decoder takes beside the contents of the fields.
+pub fn check(bytes: &[u8], shape: &'static MessageShape, txn_levels_max: usize) -> Result<usize, Status> {
+    shape::check(bytes, shape, txn_levels_max).map_err(|malformed| match malformed {
+        Malformed::Wire => unparsable(),
+        Malformed::TooDeep => {
+            Status::new(Code::Internal, "grpc: error unmarshalling request: proto: exceeded maximum recursion depth")
+        }
+        Malformed::TooManyTxnLevels => {
+            Status::new(Code::InvalidArgument, "etcdserver: too many operations in txn request")
+        }
+    })
+}
+
+/// Decodes a message that has passed [`check`].
+pub fn decode_checked<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| {
         // The decoder names this one cause in its text only.
         if error.to_string().contains("UTF-8") {
@@ -334,7 +392,7 @@ mod tests {
                 .map(|piece| Ok::<_, Infallible>(Frame::data(piece)))
                 .collect();
             let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
-            let mut reader = MessageReader::new(body, wire.len(), None).within(Room::new(&loads, 1));
+            let mut reader = MessageReader::new(body, wire.len(), None).within(loads.unattributed());
             assert!(poll_fn(|cx| reader.poll_message(cx)).now_or_never().is_none());
             let taken = loads.taken(What::Requests);
             assert!((arrived..=2 * arrived).contains(&taken), "{taken} bytes for {pieces:?}");

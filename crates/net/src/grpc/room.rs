@@ -1,14 +1,13 @@
 //! The time and the room that a request has to become complete.
 //!
 //! Invariants: what arrived takes room, not what was announced; who finds none is refused at once; a request that has some and
-//! does not become complete loses it after a while. The bound is that of [`Loads`].
+//! does not become complete loses it after a while. The bound is that of [`crate::load`].
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{Held, Loads, What};
+use crate::load::{Held, Opened, What};
 use crate::shares::Need;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Sleep;
@@ -25,20 +24,6 @@ pub const NO_ROOM: Status = TOO_MANY_REQUESTS;
 /// The rest of a request did not come.
 pub const TOO_SLOW: Status = fixed(Code::DeadlineExceeded, "the rest of the request took too long");
 
-/// Where the requests of one connection take room.
-#[derive(Clone, Debug)]
-pub struct Room {
-    loads: Arc<Loads>,
-    connection: u32,
-}
-
-impl Room {
-    /// For the connection of that number.
-    pub fn new(loads: &Arc<Loads>, connection: u32) -> Self {
-        Self { loads: loads.clone(), connection }
-    }
-}
-
 /// A request that arrives in pieces.
 #[derive(Debug)]
 pub struct Arriving(Box<Begun>);
@@ -52,19 +37,19 @@ struct Begun {
 impl Arriving {
     /// Has a request take room for the `bytes` that it has become. Its time begins with the first. Whether there was that
     /// much.
-    pub fn hold(this: &mut Option<Self>, room: &Room, bytes: usize) -> bool {
+    pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         if let Some(Self(begun)) = this {
             return begun.held.grow_to(bytes);
         }
-        let held = room.loads.connection(room.connection).take(What::Requests, bytes, || Need::Ordinary);
+        let held = connection.take(What::Requests, bytes, || Need::Ordinary);
         *this =
             held.map(|held| Self(Box::new(Begun { held, deadline: Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT)) })));
         this.is_some()
     }
 
     /// The same for a JSON value or a form, of which a small one takes none.
-    pub fn hold_text(this: &mut Option<Self>, room: &Room, bytes: usize) -> bool {
-        bytes <= SMALL_BYTES || Self::hold(this, room, bytes)
+    pub fn hold_text(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES || Self::hold(this, connection, bytes)
     }
 
     /// Ready when the request should be complete.

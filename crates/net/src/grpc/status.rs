@@ -1,59 +1,17 @@
-//! gRPC status codes and how a call's end is written into trailers.
+//! gRPC statuses, and how a call's end is written into trailers.
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
+use quorate_proto::code::Coded;
 use quorate_text::percent::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use std::borrow::Cow;
+
+pub use quorate_proto::code::Code;
 
 /// `grpc-status`.
 pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// `grpc-message`, percent-encoded.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-
-macro_rules! codes {
-    ($($code:ident = $number:literal,)*) => {
-        /// The codes of gRPC, with their numbers on the wire.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[repr(u8)]
-        pub enum Code { $($code = $number,)* }
-
-        impl Code {
-            /// The number of codes.
-            pub const COUNT: usize = [$($number),*].len();
-            /// All codes, in the order of their numbers.
-            pub const ALL: [Self; Self::COUNT] = [$(Self::$code),*];
-
-            /// The name in Go's texts and in metrics.
-            pub fn name(self) -> &'static str {
-                if self == Self::Ok { "OK" } else { [$(stringify!($code)),*][self as usize] }
-            }
-
-            fn header_value(self) -> HeaderValue {
-                HeaderValue::from_static(match self { $(Self::$code => stringify!($number),)* })
-            }
-        }
-    };
-}
-
-codes! {
-    Ok = 0,
-    Canceled = 1,
-    Unknown = 2,
-    InvalidArgument = 3,
-    DeadlineExceeded = 4,
-    NotFound = 5,
-    AlreadyExists = 6,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    Aborted = 10,
-    OutOfRange = 11,
-    Unimplemented = 12,
-    Internal = 13,
-    Unavailable = 14,
-    DataLoss = 15,
-    Unauthenticated = 16,
-}
 
 /// Why a call failed: clients compare both parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +20,12 @@ pub struct Status {
     pub code: Code,
     /// etcd's or gRPC-Go's text.
     pub message: Cow<'static, str>,
+}
+
+impl<E: Coded> From<E> for Status {
+    fn from(error: E) -> Self {
+        Self::new(error.code(), error.to_string())
+    }
 }
 
 impl Status {
@@ -88,7 +52,7 @@ impl Status {
 
     /// Writes the status into response headers or trailers.
     pub fn write_to(&self, headers: &mut HeaderMap) {
-        headers.insert(GRPC_STATUS, self.code.header_value());
+        headers.insert(GRPC_STATUS, HeaderValue::from_static(self.code.digits()));
         if !self.message.is_empty() {
             headers.insert(GRPC_MESSAGE, percent_encoded(&self.message));
         }
@@ -105,7 +69,7 @@ impl Status {
 /// Trailers of a call that went well.
 pub fn ok_trailers() -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(1);
-    headers.insert(GRPC_STATUS, Code::Ok.header_value());
+    headers.insert(GRPC_STATUS, HeaderValue::from_static(Code::Ok.digits()));
     headers
 }
 
@@ -128,7 +92,7 @@ mod tests {
     fn codes_have_their_numbers() {
         for (number, code) in Code::ALL.into_iter().enumerate() {
             assert_eq!(code as usize, number);
-            assert_eq!(code.header_value(), number.to_string());
+            assert_eq!(code.digits(), number.to_string());
         }
     }
 

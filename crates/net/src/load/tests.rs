@@ -8,7 +8,7 @@ const UNBOUNDED: usize = usize::MAX;
 
 /// A bound on one thing alone.
 fn bounded(what: What, max: usize) -> Arc<Loads> {
-    let mut bounds = [UNBOUNDED; 3];
+    let mut bounds = [UNBOUNDED; KINDS];
     bounds[what as usize] = max;
     Loads::with_bounds(bounds)
 }
@@ -27,7 +27,7 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let connections = [(); 3].map(|()| loads.open(None));
     let answer = |number: usize, bytes: usize| {
         let call = call(&connections[number]).expect("room");
-        call.answer(Full::new(Bytes::from(vec![7; bytes])))
+        call.answer(Full::new(Bytes::from(vec![7; bytes])), None)
     };
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
     assert!(!connections.iter().any(is_cut), "within the bound");
@@ -49,7 +49,7 @@ async fn a_piece_is_counted_until_it_is_dropped() {
     let open = loads.open(None);
     let place = call(&open).expect("a place");
     assert!(call(&open).is_none());
-    let mut answer = place.answer(Full::new(Bytes::from(vec![7; 5_000])));
+    let mut answer = place.answer(Full::new(Bytes::from(vec![7; 5_000])), None);
     let piece = answer.frame().await.expect("a frame").expect("no error").into_data().expect("data");
     drop(answer);
     assert!(call(&open).is_some());
@@ -144,8 +144,8 @@ fn numbers_are_given_again() {
     drop(second);
     let again = [(); 2].map(|()| loads.open(None));
     assert_eq!(again.each_ref().map(|open| open.connection().number()), [2, 4]);
-    let closed = loads.connection(77).take(What::Requests, 5, || Need::Ordinary);
-    assert!(closed.is_some() && loads.taken(What::Requests) == 5, "what a closed one still takes is counted");
+    let own = loads.unattributed().take(What::Requests, 5, || Need::Ordinary);
+    assert!(own.is_some() && loads.taken(What::Requests) == 5, "what the process itself takes is counted");
 }
 
 #[tokio::test]
@@ -159,4 +159,19 @@ async fn a_connection_is_served_until_it_must_be_closed() {
         std::future::pending::<()>().await;
     };
     assert_eq!(open.connection().unless_cut(serving).await, None);
+}
+
+#[test]
+fn a_request_is_counted_until_its_last_part_is_dropped() {
+    let loads = bounded(What::Requests, 1 << 20);
+    let open = loads.open(None);
+    let request = open.connection().keep_request(vec![7; 300_000].into()).expect("room");
+    let key = request.slice(..3);
+    drop(request);
+    assert_eq!(loads.taken(What::Requests), 300_000);
+    assert!(open.connection().keep_request(vec![7; 300_000].into()).is_none());
+    assert!(open.connection().keep_request(vec![7; 100].into()).is_some(), "a small one needs no room");
+
+    drop(key);
+    assert_eq!(loads.taken(What::Requests), 0);
 }

@@ -2,11 +2,12 @@
 
 use super::certificate::CertificateNames;
 use super::failure::{FailureLog, Rejected};
-use super::files::{self, RevokedSerials, TlsError};
+use super::files::{self, Authorities, TlsError};
 use super::handshakes::{Cut, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
 use super::settings::{GeneratedCertificate, TlsSettings};
+use super::sources::{Own, Sources};
 use super::stream::Stream;
 use super::verify::ClientVerifier;
 use super::{generated, suites};
@@ -87,7 +88,7 @@ impl Accepted {
 
 /// All that handshakes of one kind of listener need.
 pub struct TlsAcceptor {
-    made: Reloading<Made>,
+    sources: Sources<Made>,
     has_names: bool,
     checks_addresses: bool,
     handshakes: Handshakes,
@@ -124,7 +125,6 @@ struct Made {
     config: Arc<ServerConfig>,
     /// When the server's certificate ends, seconds since 1970.
     not_after: i64,
-    revoked: RevokedSerials,
 }
 
 impl TlsAcceptor {
@@ -134,12 +134,17 @@ impl TlsAcceptor {
             generated::ensure(own, SystemTime::now())?;
         }
         let (certificate, key) = settings.server_files()?;
-        let mut files = vec![certificate, key];
-        files.extend(settings.trusted_ca_file.clone());
-        files.extend(settings.crl_file.clone());
         let owned = settings.clone();
+        let own = Reloading::new(vec![certificate, key], move || read_own(&owned))?;
+        // It is not shown to anybody here, but etcd refuses a wrong one all the same.
+        if let Some((certificate, key)) = settings.client_files()? {
+            files::key_pair(&certificate, &key, &suites::provider(settings))?;
+        }
+
+        let owned = settings.clone();
+        let build = move |own, authorities| make(endpoint, &owned, own, authorities);
         Ok(Self {
-            made: Reloading::new(files, move || make(endpoint, &owned))?,
+            sources: Sources::new(settings, own, settings.asks_for_certificate(), build)?,
             has_names: settings.client_cert_auth,
             checks_addresses: endpoint.checks_addresses() && !settings.skip_client_san_verification,
             handshakes: Handshakes::of_process(),
@@ -150,7 +155,7 @@ impl TlsAcceptor {
 
     /// When the server's certificate ends, seconds since 1970.
     pub fn not_after(&self) -> i64 {
-        self.made.current(Instant::now()).not_after
+        self.sources.config().not_after
     }
 
     /// Shakes hands. Whoever is not let in is written into the log, and its connection closed.
@@ -183,13 +188,13 @@ impl TlsAcceptor {
         if let Some(renewal) = &self.renewal {
             renewal.renew_when_due();
         }
-        let made = self.made.current(Instant::now());
+        let made = self.sources.config();
         let mut stream =
             begun.into_stream(made.config.clone()).await.map_err(|error| Rejected::new(&server_name, &error))?;
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let names: Vec<CertificateNames> = shown.iter().filter_map(CertificateNames::read).collect();
         let verdict = if names.len() == shown.len() {
-            self.check(&made, &names, remote).await
+            self.check(&names, remote).await
         } else {
             Err("x509: malformed certificate".to_owned())
         };
@@ -203,12 +208,13 @@ impl TlsAcceptor {
     }
 
     /// What etcd checks once hands are shaken: where the certificate comes from, and the revocations.
-    async fn check(&self, made: &Made, shown: &[CertificateNames], remote: Remote) -> Result<(), String> {
+    async fn check(&self, shown: &[CertificateNames], remote: Remote) -> Result<(), String> {
         let Some(own) = shown.first() else { return Ok(()) };
         if self.checks_addresses {
             remote_address::check(own, remote, &SystemResolver).await?;
         }
-        match shown.iter().find(|names| made.revoked.contains(&names.serial)) {
+        let revoked = self.sources.revoked();
+        match shown.iter().find(|names| revoked.contains(&names.serial)) {
             Some(names) => {
                 let serial = quorate_text::hex(&names.serial);
                 Err(format!("transport: certificate serial {serial} revoked"))
@@ -218,10 +224,9 @@ impl TlsAcceptor {
     }
 }
 
-fn make(endpoint: Endpoint, settings: &TlsSettings) -> Result<Made, TlsError> {
-    let provider = Arc::new(suites::provider(settings));
+fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
     let (certificate, key) = settings.server_files()?;
-    let own = files::key_pair(&certificate, &key, &provider)?;
+    let own = files::key_pair(&certificate, &key, &suites::provider(settings))?;
     let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();
     if !names.is_valid_at(SystemTime::now()) {
         tracing::warn!(
@@ -229,16 +234,23 @@ fn make(endpoint: Endpoint, settings: &TlsSettings) -> Result<Made, TlsError> {
             "the server's own certificate is not valid now, by its dates and this machine's clock: others will refuse it"
         );
     }
-    // Not shown to anybody here; etcd refuses a wrong one all the same.
-    if let Some((certificate, key)) = settings.client_files()? {
-        files::key_pair(&certificate, &key, &provider)?;
-    }
+    Ok(Some(own))
+}
+
+fn make(
+    endpoint: Endpoint,
+    settings: &TlsSettings,
+    own: Own,
+    authorities: Option<Authorities>,
+) -> Result<Made, TlsError> {
+    let own = own.expect("a listener has a certificate");
+    let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();
+    let provider = Arc::new(suites::provider(settings));
     let broken = |error: rustls::Error| TlsError::new(error.to_string());
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&suites::versions(settings)?)
         .map_err(broken)?;
-    let builder = if settings.asks_for_certificate() {
-        let authorities = files::authorities(settings.trusted_ca_file.as_deref())?;
+    let builder = if let Some(authorities) = authorities {
         builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(settings, authorities, provider)?))
     } else {
         builder.with_no_client_auth()
@@ -248,8 +260,7 @@ fn make(endpoint: Endpoint, settings: &TlsSettings) -> Result<Made, TlsError> {
     // A resumed session skips the checks of the certificate: nobody may outlive a revocation by that.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    let revoked = settings.crl_file.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default();
-    Ok(Made { config: Arc::new(config), not_after: names.not_after, revoked })
+    Ok(Made { config: Arc::new(config), not_after: names.not_after })
 }
 
 impl Security {

@@ -1,9 +1,10 @@
 //! The connecting side: TLS with the own certificate, if there is one, and the checks of the other's.
 
 use super::certificate::CertificateNames;
-use super::files::{self, Authorities, RevokedSerials, TlsError};
+use super::files::{self, Authorities, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
+use super::sources::{Own, Sources};
 use super::stream::Stream;
 use super::verify::ServerVerifier;
 use super::{generated, suites};
@@ -15,7 +16,7 @@ use rustls::sign::SingleCertAndKey;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::time::{Instant, SystemTime};
+use std::time::SystemTime;
 use tokio_rustls::{TlsConnector, TlsStream};
 
 /// What is spoken over a connection, as both sides agree on it while hands are shaken.
@@ -31,13 +32,7 @@ pub enum Protocol {
 pub struct TlsDialer {
     settings: TlsSettings,
     protocol: Protocol,
-    made: OnceLock<Result<Reloading<Made>, TlsError>>,
-}
-
-/// What is made of the files.
-struct Made {
-    config: Arc<ClientConfig>,
-    revoked: RevokedSerials,
+    made: OnceLock<Result<Sources<ClientConfig>, TlsError>>,
 }
 
 impl TlsDialer {
@@ -51,7 +46,7 @@ impl TlsDialer {
         Ok(dialer)
     }
 
-    fn made(&self) -> Result<&Reloading<Made>, &TlsError> {
+    fn made(&self) -> Result<&Sources<ClientConfig>, &TlsError> {
         self.made.get_or_init(|| load(&self.settings, self.protocol)).as_ref()
     }
 
@@ -60,8 +55,8 @@ impl TlsDialer {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| io::Error::other(format!("{host} is no name that a certificate could be valid for")))?;
-        let made = self.made().map_err(|error| io::Error::other(error.clone()))?.current(Instant::now());
-        let stream = TlsConnector::from(made.config.clone()).connect(name, socket).await?;
+        let config = self.made().map_err(|error| io::Error::other(error.clone()))?.config();
+        let stream = TlsConnector::from(config).connect(name, socket).await?;
         Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
     }
 
@@ -74,7 +69,7 @@ impl TlsDialer {
     /// who connects has to ask before it does more than send.
     pub fn is_revoked(&self, stream: &Stream) -> bool {
         let (Stream::Tls(stream), Ok(made)) = (stream, self.made()) else { return false };
-        let revoked = &made.current(Instant::now()).revoked;
+        let revoked = made.revoked();
         let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
         shown.iter().any(|certificate| {
             // One that cannot be read is as bad.
@@ -83,7 +78,7 @@ impl TlsDialer {
     }
 }
 
-fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Reloading<Made>, TlsError> {
+fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Sources<ClientConfig>, TlsError> {
     if let Some(own) = &settings.generated {
         generated::ensure(own, SystemTime::now())?;
     }
@@ -91,16 +86,19 @@ fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Reloading<Made>, T
     if let Some((certificate, key)) = settings.client_files()? {
         files.extend([certificate, key]);
     }
-    files.extend(settings.trusted_ca_file.clone());
-    files.extend(settings.crl_file.clone());
     let owned = settings.clone();
-    Reloading::new(files, move || make(&owned, protocol))
+    let own = Reloading::new(files, move || read_own(&owned))?;
+
+    let owned = settings.clone();
+    Sources::new(settings, own, verifies(settings), move |own, authorities| make(&owned, protocol, own, authorities))
 }
 
-fn make(settings: &TlsSettings, protocol: Protocol) -> Result<Made, TlsError> {
-    let config = Arc::new(client_config(settings, protocol, files::authorities)?);
-    let revoked = settings.crl_file.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default();
-    Ok(Made { config, revoked })
+fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
+    settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key, &suites::provider(settings))).transpose()
+}
+
+fn verifies(settings: &TlsSettings) -> bool {
+    !settings.trusts_everybody && settings.generated.is_none()
 }
 
 /// Reads the files of a connecting side once.
@@ -109,10 +107,18 @@ pub fn client_config(
     protocol: Protocol,
     read_authorities: fn(Option<&Path>) -> Result<Authorities, TlsError>,
 ) -> Result<ClientConfig, TlsError> {
+    let own = read_own(settings)?;
+    let authorities = verifies(settings).then(|| read_authorities(settings.trusted_ca_file.as_deref())).transpose()?;
+    make(settings, protocol, own, authorities)
+}
+
+fn make(
+    settings: &TlsSettings,
+    protocol: Protocol,
+    own: Own,
+    authorities: Option<Authorities>,
+) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(suites::provider(settings));
-    let own = settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key, &provider)).transpose()?;
-    let verifies = !settings.trusts_everybody && settings.generated.is_none();
-    let authorities = verifies.then(|| read_authorities(settings.trusted_ca_file.as_deref())).transpose()?;
     let verifier = ServerVerifier::new(settings, authorities, provider.clone())?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&suites::versions(settings)?)

@@ -98,7 +98,7 @@ pub(super) fn key_pair(
 }
 
 /// Who is trusted to sign certificates.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Authorities {
     pub roots: Arc<RootCertStore>,
     /// The same, byte for byte: a certificate that is itself among them is trusted as it is.

@@ -15,6 +15,7 @@ mod handshakes;
 mod reload;
 mod remote_address;
 mod settings;
+mod sources;
 mod stream;
 mod suites;
 mod verify;

@@ -23,7 +23,7 @@ fn applier(members: u64) -> Applier<&'static str> {
 
 fn put(index: u64) -> CommittedEntry {
     let put = PutRequest { key: Bytes::from(format!("{index}")), ..PutRequest::default() };
-    let command = Command { id: index, operation: Some(Operation::Put(put)), caller: None };
+    let command = Command { id: index, operation: Some(Operation::Put(put)), caller: None, allowance: None };
     let batch = CommandBatch { commands: vec![command] };
     CommittedEntry { index, term: 1, payload: Payload::Commands(batch.encode_to_vec().into()) }
 }

@@ -7,8 +7,8 @@ use crate::api::SnapshotPoint;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage, SnapshotMeta};
+use quorate_proto::shape::{self, Malformed, TXN_LEVELS_MAX};
 use quorate_proto::shape::{FLAT, MessageShape, QUORATEPB_COMMAND, QUORATEPB_COMMANDBATCH};
-use quorate_store::shape::{self, Malformed, TXN_LEVELS_MAX};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType,
     Snapshot, SnapshotMetadata,
@@ -231,6 +231,7 @@ pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
     message.entries.iter().try_for_each(|entry| {
         let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as u32;
         shape::check(&entry.data, if is_change { &MEMBERS_ENTRY } else { &QUORATEPB_COMMANDBATCH }, TXN_LEVELS_MAX)
+            .map(drop)
     })
 }
 

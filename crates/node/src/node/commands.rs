@@ -89,7 +89,7 @@ impl Node {
 
     /// Writes an entry of the leader's own commands at once, ahead of those that wait. `false`: it cannot propose now.
     pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
-        let command = |operation| Command { id: 0, operation: Some(operation), caller: None };
+        let command = |operation| Command { id: 0, operation: Some(operation), caller: None, allowance: None };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
         self.consensus.propose(batch.encode_to_vec().into())
     }

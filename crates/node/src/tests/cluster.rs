@@ -23,19 +23,29 @@ use std::collections::{BTreeMap, VecDeque};
 pub(super) fn put(id: u64, value_bytes: usize) -> Command {
     let request =
         PutRequest { key: format!("key{id}").into(), value: vec![b'v'; value_bytes].into(), ..Default::default() };
-    Command { id, operation: Some(Operation::Put(request)), caller: None }
+    Command { id, operation: Some(Operation::Put(request)), caller: None, allowance: None }
 }
 
 pub(super) fn grant(id: u64, lease: i64, ttl_s: i64) -> Command {
-    Command { id, operation: Some(Operation::LeaseGrant(LeaseGrantRequest { id: lease, ttl: ttl_s })), caller: None }
+    Command {
+        id,
+        operation: Some(Operation::LeaseGrant(LeaseGrantRequest { id: lease, ttl: ttl_s })),
+        caller: None,
+        allowance: None,
+    }
 }
 
 pub(super) fn renew(id: u64, lease: i64) -> Command {
-    Command { id, operation: Some(Operation::LeaseRenew(LeaseRenew { id: lease })), caller: None }
+    Command { id, operation: Some(Operation::LeaseRenew(LeaseRenew { id: lease })), caller: None, allowance: None }
 }
 
 pub(super) fn revoke(id: u64, lease: i64) -> Command {
-    Command { id, operation: Some(Operation::LeaseRevoke(LeaseRevokeRequest { id: lease })), caller: None }
+    Command {
+        id,
+        operation: Some(Operation::LeaseRevoke(LeaseRevokeRequest { id: lease })),
+        caller: None,
+        allowance: None,
+    }
 }
 
 pub(super) fn member(id: u64, is_learner: bool) -> Member {
@@ -46,7 +56,7 @@ pub(super) fn member(id: u64, is_learner: bool) -> Member {
 pub(super) fn change(id: u64, action: Action, member: Member, auto_promote: bool) -> Command {
     let change =
         MemberChange { member: Some(member), action: action as i32, learners_max: 1, auto_promote, replaces: 0 };
-    Command { id, operation: Some(Operation::MemberChange(change)), caller: None }
+    Command { id, operation: Some(Operation::MemberChange(change)), caller: None, allowance: None }
 }
 
 /// The same change, in which a voter's place is taken.

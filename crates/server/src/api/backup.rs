@@ -1,7 +1,7 @@
 //! `quorate ctl backup`: what a member says of the cluster's continuous backup, and how a client changes it.
 
-use super::ClientSurface;
 use crate::backup::{new_run, try_out};
+use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_member::feature_level;
 use quorate_net::grpc::request::framed;
@@ -13,24 +13,24 @@ use quorate_store::feature_level::FeatureLevel;
 use std::time::Instant;
 
 /// Carries a request out.
-pub(super) async fn backup(surface: &ClientSurface, request: BackupRequest) -> Result<Bytes, Status> {
-    let backend = &surface.backend;
+pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<Bytes, Status> {
+    let backend = call.member();
     backend.read_barrier().await?;
     let unix_s = backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;
     let current = backend.reader().backup().state.order.unwrap_or_default();
     if request.action() != Action::Status {
         let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
-        feature_level::require(backend, &surface.cluster.peers, needed).await?;
+        feature_level::require(backend, call.peers(), needed).await?;
     }
 
     let order = match request.action() {
         Action::Status => None,
         Action::Stop if current.run == 0 => return Err(precondition("no backup is running")),
         Action::Stop => Some(BackupOrder { run: 0, ..current }),
-        Action::Start => Some(wanted(surface, request, current, unix_s).await?),
+        Action::Start => Some(wanted(call, request, current, unix_s).await?),
     };
     if let Some(order) = order {
-        backend.propose(None, Operation::BackupOrder(Box::new(order))).await?;
+        call.propose(Operation::BackupOrder(Box::new(order))).await?;
     }
     let view = backend.reader().backup();
     let mark = view.state.mark.clone().unwrap_or_default();
@@ -45,7 +45,7 @@ fn precondition(text: impl Into<String>) -> Status {
 
 /// The order that a client wants. The same place once more goes on with what is there.
 async fn wanted(
-    surface: &ClientSurface,
+    call: &Authorized,
     request: BackupRequest,
     current: BackupOrder,
     unix_s: i64,
@@ -60,7 +60,7 @@ async fn wanted(
         .map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))?
         .map_err(|error| precondition(format!("this member cannot use the place: {error}")))?;
     let retention = request.retention.or(current.retention).unwrap_or(quorate_backup::retention::DEFAULT);
-    let encrypted = surface.encrypts_backups;
+    let encrypted = call.gate().settings.encrypts_backups;
     let is_same = current.run != 0 && current.url == url && current.encrypted == encrypted;
     let (run, unix_s) = if is_same { (current.run, current.unix_s) } else { new_run(&current, unix_s) };
     Ok(BackupOrder { url, run, unix_s, retention: Some(retention), encrypted })

@@ -3,8 +3,9 @@
 //! Owns the checks that need the asked member's view of the world (who is connected, who ever started), as in etcd with
 //! `--strict-reconfig-check`. What depends on the table of members alone is decided in the log, on every member alike.
 
+use crate::api::call;
 use crate::api::kv::unexpected;
-use crate::api::{Call, ClientSurface, Stopping, call};
+use crate::request::{Authorized, Door, Gate, Origin, Stopping};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http_body_util::Full;
@@ -13,13 +14,13 @@ use quorate_member::peer::Promotion;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
-use quorate_net::method::Method;
-use quorate_net::shares::NO_CONNECTION;
+use quorate_net::load::Opened;
 use quorate_proto::etcdserverpb::{
     AlarmType, Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
     MemberUpdateResponse, ResponseHeader,
 };
+use quorate_proto::method::Method;
 use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
@@ -32,21 +33,21 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// A connection counts when it stands for so long, as in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) async fn member_list(surface: &ClientSurface, request: MemberListRequest) -> Result<Bytes, Status> {
+pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -> Result<Bytes, Status> {
     if request.linearizable {
-        surface.backend.read_barrier().await?;
+        call.member().read_barrier().await?;
     }
-    Ok(framed(&MemberListResponse { header: header(surface), members: surface.backend.reader().members() }))
+    Ok(framed(&MemberListResponse { header: header(call), members: call.reader().members() }))
 }
 
 /// Answers about members have no revision in their header.
-fn header(surface: &ClientSurface) -> Option<ResponseHeader> {
-    Some(surface.header(0))
+fn header(call: &Authorized) -> Option<ResponseHeader> {
+    Some(call.header(0))
 }
 
-/// The caller was judged before: nobody is asked for in the log, as in etcd.
-async fn change(surface: &ClientSurface, change: MemberChange) -> Result<Vec<Member>, Status> {
-    match surface.backend.propose(None, Operation::MemberChange(change)).await?.body {
+/// The log names the caller, but does not authorize it again, as in etcd.
+async fn change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, Status> {
+    match call.propose(Operation::MemberChange(change)).await?.body {
         ReplyBody::Members(members) => Ok(members),
         body => Err(unexpected(&body)),
     }
@@ -56,18 +57,16 @@ fn change_of(action: Action, member: Member) -> MemberChange {
     MemberChange { member: Some(member), action: action as i32, ..MemberChange::default() }
 }
 
-pub(super) async fn member_add(call: &Call, request: MemberAddRequest) -> Result<Bytes, Status> {
-    let surface = &call.surface;
-    let peer_urls = checked_urls(request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
-    call.authorize_method().await?;
+pub(super) async fn member_add(call: &Authorized, request: MemberAddRequest) -> Result<Bytes, Status> {
+    let peer_urls = checked_urls(&request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
     let standing = match (request.replaces, request.auto_promote, request.is_learner) {
         (0, false, false) => Standing::Voter,
         (0, false, true) => Standing::Learner,
         (0, true, _) => Standing::Candidate,
         (voter, ..) => Standing::Replaces(voter),
     };
-    let (member, members) = add(surface, peer_urls, standing).await?;
-    Ok(framed(&MemberAddResponse { header: header(surface), member: Some(member), members }))
+    let (member, members) = add(call, peer_urls, standing).await?;
+    Ok(framed(&MemberAddResponse { header: header(call), member: Some(member), members }))
 }
 
 /// What a new member begins as.
@@ -83,9 +82,9 @@ pub(crate) enum Standing {
     Replaces(u64),
 }
 
-/// Adds a member with checked URLs for a caller who was judged: the member, and all members.
+/// Adds a member with checked URLs: the member, and all members.
 pub(crate) async fn add(
-    surface: &ClientSurface,
+    call: &Authorized,
     peer_urls: Vec<String>,
     standing: Standing,
 ) -> Result<(Member, Vec<Member>), Status> {
@@ -97,16 +96,16 @@ pub(crate) async fn add(
         ..Member::default()
     };
     let replaces = if let Standing::Replaces(voter) = standing { voter } else { 0 };
-    if surface.cluster.strict {
+    if call.gate().settings.strict_reconfig {
         match replaces {
-            0 => surface.may_add(&member)?,
-            voter => surface.may_replace(voter)?,
+            0 => Quorum(call).may_add(&member)?,
+            voter => Quorum(call).may_replace(voter)?,
         }
     }
     let members = change(
-        surface,
+        call,
         MemberChange {
-            learners_max: surface.cluster.learners_max,
+            learners_max: call.gate().settings.learners_max,
             auto_promote: matches!(standing, Standing::Candidate | Standing::Replaces(_)),
             replaces,
             ..change_of(Action::Add, member.clone())
@@ -116,42 +115,40 @@ pub(crate) async fn add(
     Ok((member, members))
 }
 
-pub(super) async fn member_remove(surface: &ClientSurface, request: MemberRemoveRequest) -> Result<Bytes, Status> {
-    let members = remove(surface, request.id).await?;
-    Ok(framed(&MemberRemoveResponse { header: header(surface), members }))
+pub(super) async fn member_remove(call: &Authorized, request: MemberRemoveRequest) -> Result<Bytes, Status> {
+    let members = remove(call, request.id).await?;
+    Ok(framed(&MemberRemoveResponse { header: header(call), members }))
 }
 
-/// Removes a member for a caller who was judged: those who are left.
-pub(crate) async fn remove(surface: &ClientSurface, id: u64) -> Result<Vec<Member>, Status> {
-    if surface.cluster.strict {
-        surface.may_remove(id)?;
+/// Removes a member: those who are left.
+pub(crate) async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+    if call.gate().settings.strict_reconfig {
+        Quorum(call).may_remove(id)?;
     }
-    change(surface, change_of(Action::Remove, Member { id, ..Member::default() })).await
+    change(call, change_of(Action::Remove, Member { id, ..Member::default() })).await
 }
 
-pub(super) async fn member_update(call: &Call, request: MemberUpdateRequest) -> Result<Bytes, Status> {
-    let surface = &call.surface;
-    call.authorize_method().await?;
-    let is_known = surface.backend.reader().members().iter().any(|member| member.id == request.id);
+pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {
+    let is_known = call.reader().members().iter().any(|member| member.id == request.id);
     // etcd takes anything, and ends when it then cannot connect to it.
-    let peer_ur_ls = match checked_urls(request.peer_ur_ls) {
+    let peer_ur_ls = match checked_urls(&request.peer_ur_ls) {
         Some(urls) => urls,
         None if is_known => return Err(MEMBER_BAD_URLS),
         None => Vec::new(),
     };
-    let members = update(surface, request.id, peer_ur_ls).await?;
-    Ok(framed(&MemberUpdateResponse { header: header(surface), members }))
+    let members = update(call, request.id, peer_ur_ls).await?;
+    Ok(framed(&MemberUpdateResponse { header: header(call), members }))
 }
 
-/// Gives a member other URLs, which were checked, for a caller who was judged: all members.
-pub(crate) async fn update(surface: &ClientSurface, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Status> {
-    change(surface, change_of(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
+/// Gives a member other URLs, which were checked: all members.
+pub(crate) async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Status> {
+    change(call, change_of(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
 }
 
-pub(super) async fn member_promote(surface: &ClientSurface, request: MemberPromoteRequest) -> Result<Bytes, Status> {
-    let promoted = promote(surface, request.id).await;
+pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {
+    let promoted = promote(call, request.id).await;
     match &promoted {
-        Ok(_) => surface.metrics.counts.learner_promotions.increment(),
+        Ok(_) => call.gate().metrics.counts.learner_promotions.increment(),
         Err(refusal) => {
             if refusal.message == LEARNER_NOT_READY.message {
                 tracing::warn!(
@@ -159,35 +156,35 @@ pub(super) async fn member_promote(surface: &ClientSurface, request: MemberPromo
                     "rejecting promote learner: learner is not ready"
                 );
             }
-            surface.metrics.refused_promotions.count(&refusal.message);
+            call.gate().metrics.refused_promotions.count(&refusal.message);
         }
     }
-    Ok(framed(&MemberPromoteResponse { header: header(surface), members: promoted? }))
+    Ok(framed(&MemberPromoteResponse { header: header(call), members: promoted? }))
 }
 
 /// The same for the peer port.
-pub(crate) fn promotion(surface: &Arc<ClientSurface>, stopping: &Stopping) -> Promotion {
-    let (surface, stopping) = (surface.clone(), stopping.clone());
+pub(crate) fn promotion(gate: Arc<Gate>, connection: Opened, stopping: Stopping) -> Promotion {
+    let origin = Origin { door: Door::Peer, connection, common_name: None };
     Arc::new(move |id, headers| {
-        let (surface, stopping) = (surface.clone(), stopping.clone());
+        let (gate, origin, stopping) = (gate.clone(), origin.clone(), stopping.clone());
         Box::pin(async move {
             let token = headers.get(AUTHORIZATION).map(|token| (AUTHORIZATION, token.clone()));
             let body = Full::new(framed(&MemberPromoteRequest { id }));
             let (method, metadata) = (Method::MemberPromote, token.into_iter().collect());
-            call(&surface, NO_CONNECTION, method, &metadata, body, stopping).await.map(drop)
+            call(&gate, origin, method, &metadata, body, stopping).await.map(drop)
         })
     })
 }
 
-async fn promote(surface: &ClientSurface, id: u64) -> Result<Vec<Member>, Status> {
-    if surface.cluster.strict {
-        surface.may_promote(id)?;
+async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+    if call.gate().settings.strict_reconfig {
+        Quorum(call).may_promote(id)?;
     }
-    change(surface, change_of(Action::Promote, Member { id, ..Member::default() })).await
+    change(call, change_of(Action::Promote, Member { id, ..Member::default() })).await
 }
 
 /// Sorted, each once; `None` when there is none, or one that etcd does not take.
-fn checked_urls(urls: Vec<String>) -> Option<Vec<String>> {
+pub(super) fn checked_urls(urls: &[String]) -> Option<Vec<String>> {
     let mut checked = Vec::with_capacity(urls.len());
     for url in urls {
         let url = url.trim().to_owned();
@@ -208,16 +205,19 @@ fn count_started<'a>(members: impl Iterator<Item = &'a Member>) -> usize {
     members.filter(|member| !member.name.is_empty()).count()
 }
 
-impl ClientSurface {
+/// The checks of `--strict-reconfig-check`.
+struct Quorum<'a>(&'a Authorized);
+
+impl Quorum<'_> {
     fn voters(&self) -> Vec<Member> {
-        self.backend.reader().members().into_iter().filter(|member| !member.is_learner).collect()
+        self.0.reader().members().into_iter().filter(|member| !member.is_learner).collect()
     }
 
     /// Voters that this member is connected to for long enough, itself among them.
     fn count_connected(&self, voters: &[Member]) -> usize {
-        let own_id = self.backend.identity().member_id;
+        let own_id = self.0.member().identity().member_id;
         let is_connected = |id: u64| {
-            id == own_id || self.cluster.peers.active_since(id).is_some_and(|since| since.elapsed() > HEALTH_INTERVAL)
+            id == own_id || self.0.peers().active_since(id).is_some_and(|since| since.elapsed() > HEALTH_INTERVAL)
         };
         voters.iter().filter(|voter| is_connected(voter.id)).count()
     }
@@ -247,8 +247,8 @@ impl ClientSurface {
 
     /// The cluster without the member must not lose its quorum.
     fn may_remove(&self, id: u64) -> Result<(), Status> {
-        let members = self.backend.reader().members();
-        let alarms = self.backend.reader().own_alarms();
+        let members = self.0.reader().members();
+        let alarms = self.0.reader().own_alarms();
         let is_corrupt =
             |id: u64| alarms.iter().any(|alarm| alarm.member_id == id && alarm.alarm == AlarmType::Corrupt as i32);
         let mut others = members.iter().filter(|member| member.id != id).peekable();
@@ -267,7 +267,7 @@ impl ClientSurface {
             return Err(self.too_few_started("member remove", id));
         }
         // Whoever is down is no part of the quorum that works.
-        if id != self.backend.identity().member_id && self.cluster.peers.active_since(id).is_none() {
+        if id != self.0.member().identity().member_id && self.0.peers().active_since(id).is_none() {
             return Ok(());
         }
         if self.count_connected(&voters) < 1 + quorum(voters.len() - 1) {
@@ -279,7 +279,7 @@ impl ClientSurface {
     /// The learner counts as started; whether it is ready only the leader knows.
     fn may_promote(&self, id: u64) -> Result<(), Status> {
         let voters = self.voters();
-        let is_learner = self.backend.reader().members().iter().any(|member| member.id == id && member.is_learner);
+        let is_learner = self.0.reader().members().iter().any(|member| member.id == id && member.is_learner);
         if is_learner && count_started(voters.iter()) + 1 < quorum(voters.len() + 1) {
             return Err(self.too_few_started("member promote", id));
         }
@@ -299,7 +299,7 @@ impl ClientSurface {
 
     fn log_refusal(&self, request: &str, id: u64, cause: &str, reason: &str) {
         tracing::warn!(
-            "local-member-id" = format!("{:x}", self.backend.identity().member_id),
+            "local-member-id" = format!("{:x}", self.0.member().identity().member_id),
             "requested-member-id" = format!("{id:x}"),
             reason,
             "rejecting {request} request; {cause}"
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn urls_are_judged_as_in_etcd() {
-        let checked = |urls: &[&str]| checked_urls(urls.iter().map(|&url| url.to_owned()).collect());
+        let checked = |urls: &[&str]| checked_urls(&urls.iter().map(|&url| url.to_owned()).collect::<Vec<_>>());
         assert_eq!(checked(&["http://b:2", "http://a:1"]), Some(vec!["http://a:1".into(), "http://b:2".into()]));
         for refused in [&[][..], &[""], &["nonsense"], &["127.0.0.1:1"], &["http://127.0.0.1"], &["http://a:1/path"]] {
             assert_eq!(checked(refused), None, "{refused:?}");

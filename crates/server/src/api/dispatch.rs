@@ -1,100 +1,140 @@
-//! Which function answers a method, and the decoding of its request.
+//! From a method's message to its handler: decode, validate, authorize, answer.
 
-use super::queue::untyped;
-use super::{Call, Reply, auth, backup, cluster, downgrade, election, health, kv, lease, lock, maintenance, snapshot};
+use super::action::{Action, Arrival};
+use super::{auth, backup, cluster, downgrade, election, health, kv, lease, lock, maintenance, snapshot};
+use crate::request::{Authorized, Freshness, Reply, Request};
 use bytes::Bytes;
-use futures::TryFutureExt;
-use quorate_net::grpc::request::decode;
-use quorate_net::grpc::status::Status;
-use quorate_net::method::{JudgedBy, Kind, Method};
+use quorate_net::grpc::failure::STOPPED;
+use quorate_net::grpc::request::{decode, decode_checked};
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;
+use quorate_proto::method::{Kind, Method};
 use quorate_proto::quoratepb::command::Operation;
+use quorate_store::auth::Act;
+use std::sync::Arc;
 
-impl Call {
-    /// Decodes a request of the call's method.
-    pub(super) fn decode<M: Message + Default>(&self, bytes: Bytes) -> Result<M, Status> {
-        // The outermost transaction and one level per operation.
-        let txn_levels_max = self.surface.backend.limits().txn_operations_max.saturating_add(1);
-        let decoded = decode(bytes, self.method.shape(), txn_levels_max);
-        if self.method.kind() == Kind::Unary { decoded } else { decoded.map_err(malformed_on_stream) }
+/// Decodes, validates and authorizes the only message of a call.
+pub(super) async fn admit<M: Action>(
+    request: &Arc<Request>,
+    method: Method,
+    bytes: Bytes,
+) -> Result<(Authorized, M), Status> {
+    let arrival = Arrival { request, method, bytes: bytes.len() };
+    let admitted = request.origin().admit(method, &bytes, request.gate().txn_levels_max()).await;
+    if let Some(decoded) = admitted.map_err(|status| malformed(method, status))? {
+        request.keep(decoded);
+    }
+    let message: M = decode_checked(bytes).map_err(|status| malformed(method, status))?;
+
+    let (act, freshness) = message.needs(&arrival).map_err(|status| failed(method, status))?;
+    let call = request.authorize(act, freshness).await.map_err(|status| failed(method, status))?;
+    Ok((call, message))
+}
+
+/// Decodes one message of a stream. Its caller uses it at once, so it needs no permit of its own.
+pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes) -> Result<M, Status> {
+    decode(bytes, method.shape(), 1).map_err(|status| malformed(method, status))
+}
+
+/// Answers the only message of a call.
+pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes) -> Result<Reply, Status> {
+    // Each arm names its handler, whose parameter gives the type of the message.
+    macro_rules! handle {
+        (|$call:ident, $message:ident| $handler:expr) => {{
+            let (call, $message) = admit(request, method, bytes.clone()).await?;
+            let $call = &call;
+            $handler.map(Reply::from).map_err(|status| failed(method, status))
+        }};
+        (change $operation:path) => {
+            handle!(|call, message| auth::change(call, $operation(message)).await)
+        };
+        (waits $handler:path) => {
+            handle!(|call, message| request.unless_stopped($handler(call, message)).await)
+        };
+        ($handler:path) => {
+            handle!(|call, message| $handler(call, message).await)
+        };
     }
 
-    /// Answers the only request of a call.
-    pub(super) async fn answer_any(&self, bytes: Bytes) -> Result<Reply, Status> {
-        let surface = &self.surface;
-        match self.method.judged_by() {
-            JudgedBy::Nobody => self.needs_no_judgement(),
-            JudgedBy::Method => self.authorize_method().await?,
-            JudgedBy::Request => {}
+    match method {
+        Method::Range => handle!(kv::range),
+        Method::RangeStream => handle!(kv::range_stream),
+        Method::Put => handle!(kv::put),
+        Method::Txn => handle!(kv::txn),
+        Method::DeleteRange => handle!(kv::delete_range),
+        Method::Compact => handle!(kv::compact),
+        Method::Watch | Method::LeaseKeepAlive => unreachable!("streams are answered when they are opened"),
+
+        Method::LeaseGrant => handle!(lease::grant),
+        Method::LeaseRevoke => handle!(lease::revoke),
+        Method::LeaseTimeToLive => handle!(lease::time_to_live),
+        Method::LeaseLeases => handle!(lease::leases),
+
+        Method::MemberList => handle!(cluster::member_list),
+        Method::MemberAdd => handle!(cluster::member_add),
+        Method::MemberRemove => handle!(cluster::member_remove),
+        Method::MemberUpdate => handle!(cluster::member_update),
+        Method::MemberPromote => handle!(cluster::member_promote),
+
+        Method::Alarm => handle!(maintenance::alarm),
+        Method::Status => handle!(|call, message| maintenance::status(call, decode_checked(bytes)?, message)),
+        Method::Defragment => handle!(maintenance::defragment),
+        Method::Hash => handle!(maintenance::hash),
+        Method::HashKv => handle!(maintenance::hash_kv),
+        Method::MoveLeader => handle!(maintenance::move_leader),
+        Method::Snapshot => handle!(snapshot::snapshot),
+        Method::Downgrade => handle!(downgrade::downgrade),
+        Method::Backup => handle!(backup::backup),
+
+        Method::AuthEnable => handle!(change Operation::AuthEnable),
+        Method::AuthDisable => handle!(change Operation::AuthDisable),
+        Method::AuthStatus => handle!(|call, message| auth::status(call, message)),
+        Method::Authenticate => handle!(auth::authenticate),
+        Method::UserAdd => handle!(auth::user_add),
+        Method::UserGet => handle!(|call, message| auth::user_get(call, &message)),
+        Method::UserList => handle!(|call, message| auth::user_list(call, message)),
+        Method::UserDelete => handle!(change Operation::AuthUserDelete),
+        Method::UserChangePassword => handle!(auth::user_change_password),
+        Method::UserGrantRole => handle!(change Operation::AuthUserGrantRole),
+        Method::UserRevokeRole => handle!(change Operation::AuthUserRevokeRole),
+        Method::RoleAdd => handle!(change Operation::AuthRoleAdd),
+        Method::RoleGet => handle!(|call, message| auth::role_get(call, &message)),
+        Method::RoleList => handle!(|call, message| auth::role_list(call, message)),
+        Method::RoleDelete => handle!(change Operation::AuthRoleDelete),
+        Method::RoleGrantPermission => handle!(change Operation::AuthRoleGrantPermission),
+        Method::RoleRevokePermission => handle!(change Operation::AuthRoleRevokePermission),
+
+        Method::Lock => handle!(waits lock::lock),
+        Method::Unlock => handle!(lock::unlock),
+        Method::Campaign => handle!(waits election::campaign),
+        Method::Proclaim => handle!(election::proclaim),
+        Method::Leader => handle!(election::leader),
+        Method::Observe => handle!(|call, message| Ok::<_, Status>(election::observe(call, message))),
+        Method::Resign => handle!(election::resign),
+
+        Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
+            request.authorize(Act::Call(method), Freshness::Applied).await?;
+            match method {
+                Method::HealthCheck => health::check(bytes).map(Reply::from),
+                Method::HealthList => health::list(bytes).map(Reply::from),
+                _ => health::watch(request, bytes),
+            }
         }
-        let message = match self.method {
-            Method::HealthCheck => health::check(bytes),
-            Method::HealthList => health::list(bytes),
-            Method::HealthWatch => return health::watch(self, bytes),
-            Method::Range => return kv::range(self, bytes).await,
-            Method::Put => return kv::put(self, bytes).await,
-            Method::Txn => return kv::txn(self, bytes).await,
-            Method::DeleteRange => return kv::delete_range(self, bytes).await,
-            Method::RangeStream => return kv::range_stream(self, bytes).await,
-            Method::Observe => return election::observe(self, self.decode(bytes)?).await.map_err(untyped),
-            Method::Compact => kv::compact(self, self.decode(bytes)?).await,
-            Method::LeaseGrant => lease::grant(self, self.decode(bytes)?).await,
-            Method::LeaseRevoke => lease::revoke(self, self.decode(bytes)?).await,
-            Method::LeaseTimeToLive => lease::time_to_live(self, self.decode(bytes)?).await,
-            Method::LeaseLeases => lease::leases(self, self.decode(bytes)?).await,
-            Method::MemberList => cluster::member_list(surface, self.decode(bytes)?).await,
-            Method::MemberAdd => cluster::member_add(self, self.decode(bytes)?).await,
-            Method::MemberRemove => cluster::member_remove(surface, self.decode(bytes)?).await,
-            Method::MemberUpdate => cluster::member_update(self, self.decode(bytes)?).await,
-            Method::MemberPromote => cluster::member_promote(surface, self.decode(bytes)?).await,
-            Method::Alarm => maintenance::alarm(self, self.decode(bytes)?).await,
-            Method::Status => maintenance::status(surface, self.decode(bytes.clone())?, self.decode(bytes)?),
-            Method::Defragment => maintenance::defragment(surface, self.decode(bytes)?).await,
-            Method::Hash => maintenance::hash(surface, self.decode(bytes)?).await,
-            Method::HashKv => maintenance::hash_kv(surface, self.decode(bytes)?).await,
-            Method::MoveLeader => maintenance::move_leader(surface, self.decode(bytes)?).await,
-            Method::Backup => backup::backup(surface, self.decode(bytes)?).await,
-            Method::AuthStatus => auth::status(self, self.decode(bytes)?).await,
-            Method::Authenticate => auth::authenticate(self, self.decode(bytes)?).await,
-            Method::Lock => self.unless_stopped(lock::lock(self, self.decode(bytes)?).map_err(untyped)).await,
-            Method::Unlock => lock::unlock(self, self.decode(bytes)?).await.map_err(untyped),
-            Method::Campaign => {
-                self.unless_stopped(election::campaign(self, self.decode(bytes)?).map_err(untyped)).await
-            }
-            Method::Proclaim => election::proclaim(self, self.decode(bytes)?).await.map_err(untyped),
-            Method::Leader => election::leader(self, self.decode(bytes)?).await.map_err(untyped),
-            Method::Resign => election::resign(self, self.decode(bytes)?).await.map_err(untyped),
-            Method::Watch | Method::LeaseKeepAlive => unreachable!("answered before this is asked"),
-            Method::Snapshot => return snapshot::snapshot(self, self.decode(bytes)?).await,
-            Method::Downgrade => downgrade::downgrade(surface, self.decode(bytes)?).await,
-            Method::AuthEnable => auth::change(self, Operation::AuthEnable(self.decode(bytes)?)).await,
-            Method::AuthDisable => auth::change(self, Operation::AuthDisable(self.decode(bytes)?)).await,
-            Method::UserAdd => auth::user_add(self, self.decode(bytes)?).await,
-            Method::UserGet => auth::user_get(self, self.decode(bytes)?).await,
-            Method::UserList => auth::user_list(self, self.decode(bytes)?).await,
-            Method::UserDelete => auth::change(self, Operation::AuthUserDelete(self.decode(bytes)?)).await,
-            Method::UserChangePassword => auth::user_change_password(self, self.decode(bytes)?).await,
-            Method::UserGrantRole => auth::change(self, Operation::AuthUserGrantRole(self.decode(bytes)?)).await,
-            Method::UserRevokeRole => auth::change(self, Operation::AuthUserRevokeRole(self.decode(bytes)?)).await,
-            Method::RoleAdd => auth::role_add(self, self.decode(bytes)?).await,
-            Method::RoleGet => auth::role_get(self, self.decode(bytes)?).await,
-            Method::RoleList => auth::role_list(self, self.decode(bytes)?).await,
-            Method::RoleDelete => auth::change(self, Operation::AuthRoleDelete(self.decode(bytes)?)).await,
-            Method::RoleGrantPermission => {
-                auth::change(self, Operation::AuthRoleGrantPermission(self.decode(bytes)?)).await
-            }
-            Method::RoleRevokePermission => {
-                auth::change(self, Operation::AuthRoleRevokePermission(self.decode(bytes)?)).await
-            }
-        }?;
-        Ok(Reply::Message(message))
     }
 }
 
 /// gRPC-Go has other words for what is malformed on a stream.
-fn malformed_on_stream(status: Status) -> Status {
+fn malformed(method: Method, status: Status) -> Status {
     match status.message.strip_prefix("grpc: error unmarshalling request: ") {
-        Some(reason) => Status::new(status.code, format!("grpc: failed to unmarshal the received message: {reason}")),
-        None => status,
+        Some(reason) if method.kind() != Kind::Unary => {
+            Status::new(status.code, format!("grpc: failed to unmarshal the received message: {reason}"))
+        }
+        _ => status,
     }
+}
+
+/// A failure as its service tells it. etcd's locks and elections send the text without its code, unless the server stops.
+pub(super) fn failed(method: Method, status: Status) -> Status {
+    let is_untyped = [Method::Lock.service(), Method::Campaign.service()].contains(&method.service());
+    if is_untyped && status != STOPPED { Status { code: Code::Unknown, ..status } } else { status }
 }

@@ -3,7 +3,7 @@
 //! Owns the order of the questions. Whether a target is allowed is decided by [`quorate_store::downgrade`], before the
 //! command is proposed and again when it is applied.
 
-use crate::api::ClientSurface;
+use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_net::grpc::failure::{UNKNOWN_METHOD, WRONG_DOWNGRADE_VERSION};
 use quorate_net::grpc::request::framed;
@@ -16,51 +16,51 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::downgrade::MinorVersion;
 use quorate_store::error::Error;
 
-pub(super) async fn downgrade(surface: &ClientSurface, request: DowngradeRequest) -> Result<Bytes, Status> {
-    let reader = surface.backend.reader();
+pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> Result<Bytes, Status> {
+    let reader = call.reader();
     let version_before = reader.cluster_version();
     let version = match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => {
-            validate(surface, &request.version).await?;
+            validate(call, &request.version).await?;
             version_before
         }
         Ok(DowngradeAction::Enable) => {
-            enable(surface, &request.version).await.inspect_err(|refusal| {
+            enable(call, &request.version).await.inspect_err(|refusal| {
                 tracing::warn!(error = &*refusal.message, "reject downgrade request");
             })?;
             reader.cluster_version()
         }
         Ok(DowngradeAction::Cancel) => {
             // As in etcd: whoever cancels nothing is not told so.
-            if let Err(refusal) = cancel(surface).await {
+            if let Err(refusal) = cancel(call).await {
                 tracing::warn!(error = &*refusal.message, "failed to cancel downgrade");
             }
             reader.cluster_version()
         }
         Err(_) => return Err(UNKNOWN_METHOD),
     };
-    let header = Some(surface.header(reader.revision()));
+    let header = Some(call.header(reader.revision()));
     Ok(framed(&DowngradeResponse { header, version: major_minor(&version) }))
 }
 
 /// The target, as commands name it.
-async fn validate(surface: &ClientSurface, version: &str) -> Result<String, Status> {
+async fn validate(call: &Authorized, version: &str) -> Result<String, Status> {
     let target = MinorVersion::parse(version).ok_or(WRONG_DOWNGRADE_VERSION)?.to_string();
-    if surface.backend.reader().cluster_version().is_empty() {
+    if call.reader().cluster_version().is_empty() {
         return Err(Error::ClusterVersionUnavailable.into());
     }
-    surface.backend.read_barrier().await?;
-    surface.backend.reader().check_downgrade(&target)?;
+    call.member().read_barrier().await?;
+    call.reader().check_downgrade(&target)?;
     Ok(target)
 }
 
-async fn enable(surface: &ClientSurface, version: &str) -> Result<(), Status> {
-    let target = validate(surface, version).await?;
-    surface.backend.propose(None, Operation::DowngradeSet(DowngradeSet { target })).await?;
+async fn enable(call: &Authorized, version: &str) -> Result<(), Status> {
+    let target = validate(call, version).await?;
+    call.propose(Operation::DowngradeSet(DowngradeSet { target })).await?;
     Ok(())
 }
 
-async fn cancel(surface: &ClientSurface) -> Result<(), Status> {
-    surface.backend.propose(None, Operation::DowngradeSet(DowngradeSet::default())).await?;
+async fn cancel(call: &Authorized) -> Result<(), Status> {
+    call.propose(Operation::DowngradeSet(DowngradeSet::default())).await?;
     Ok(())
 }

@@ -3,8 +3,7 @@
 //! Its two messages are small enough to be written by hand: a request names a service in field 1, an answer has a status
 //! in field 1. etcd answers for the server as a whole, the service of an empty name.
 
-use crate::api::ending::Ending;
-use crate::api::{Call, Reply};
+use crate::request::{Ending, Reply, Request};
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_net::grpc::body::Chunk;
@@ -44,11 +43,11 @@ pub(super) fn list(bytes: Bytes) -> Result<Bytes, Status> {
 }
 
 /// Tells the status once, and nothing more, since it does not change while the server serves.
-pub(super) fn watch(call: &Call, bytes: Bytes) -> Result<Reply, Status> {
+pub(super) fn watch(request: &Request, bytes: Bytes) -> Result<Reply, Status> {
     let status = if asks_for_all(bytes)? { SERVING } else { SERVICE_UNKNOWN };
     let first = Chunk { bytes: Bytes::from_static(status), messages: 1 };
     let stream = futures::stream::once(std::future::ready(Ok(first))).chain(futures::stream::pending());
-    Ok(Ending::new(call).limit(stream.boxed()))
+    Ok(Ending::new(request).limit(stream.boxed()))
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The lock service: a lock is the oldest key of a queue.
 
-use crate::api::Call;
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
 use crate::api::queue::{CallPlace, commit, session};
+use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -13,10 +13,8 @@ use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use quorate_store::outcome::ReplyBody;
 use quorate_store::queue::{Place, Queue, found, range, revision};
 
-pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<Bytes, Status> {
-    let client = &call.client().await?.for_long();
-    let surface = &client.surface;
-    let lease = session(client, request.lease).await?;
+pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
+    let lease = session(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
     let mut taking = Place::take(&key, Bytes::new(), lease);
@@ -24,22 +22,22 @@ pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<Bytes, Sta
     for operations in [&mut taking.success, &mut taking.failure] {
         operations.push(range(queue.oldest()));
     }
-    let response = commit(client, taking).await?;
+    let response = commit(call, taking).await?;
     let (place, _) = Place::taken(key.clone(), &response);
-    let granted = |revision: i64| framed(&LockResponse { header: Some(surface.header(revision)), key });
+    let granted = |revision: i64| framed(&LockResponse { header: Some(call.header(revision)), key });
     if found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {
         return Ok(granted(revision(response.header.as_ref())));
     }
-    let turn = CallPlace::new(client, place).wait(&queue).await?;
+    drop(response);
+    let turn = CallPlace::new(call, place).wait(&queue).await?;
     turn.map(granted).ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))
 }
 
-pub(super) async fn unlock(call: &Call, request: UnlockRequest) -> Result<Bytes, Status> {
+pub(super) async fn unlock(call: &Authorized, request: UnlockRequest) -> Result<Bytes, Status> {
     let request = DeleteRangeRequest { key: request.key, ..Default::default() };
-    crate::api::checks::check_delete(&request)?;
     let applied = call.propose(Operation::DeleteRange(request)).await?;
     match applied.body {
-        ReplyBody::DeleteRange(_) => Ok(header_only(&call.surface.header(applied.revision))),
+        ReplyBody::DeleteRange(_) => Ok(header_only(&call.header(applied.revision))),
         body => Err(unexpected(&body)),
     }
 }

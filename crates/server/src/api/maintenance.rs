@@ -2,7 +2,7 @@
 
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
-use crate::api::{Call, ClientSurface};
+use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_member::metrics::Histogram;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
@@ -17,7 +17,6 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
-use quorate_store::auth::Act;
 use quorate_store::compaction_hashes::HashKv;
 use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::SHORTAGE;
@@ -35,9 +34,7 @@ const TRANSFER_ALLOWANCE: Duration = Duration::from_secs(5);
 /// How long a caller waits for the end of a defragmentation: a second less than etcdctl does.
 const DEFRAGMENT_WAIT: Duration = Duration::from_secs(4);
 
-pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<Bytes, Status> {
-    let surface = &call.surface;
-    call.authorize(Act::Alarm(request.action)).await?;
+pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<Bytes, Status> {
     let Ok(action) = AlarmAction::try_from(request.action) else {
         return Err(Status::new(Code::InvalidArgument, format!("etcdserver: unknown alarm action {}", request.action)));
     };
@@ -45,20 +42,20 @@ pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<Bytes, S
         return Err(Status::new(Code::InvalidArgument, format!("etcdserver: unknown alarm type {}", request.alarm)));
     };
     let answer = |revision: i64, alarms: Vec<AlarmMember>| {
-        framed(&AlarmResponse { header: Some(surface.header(revision)), alarms })
+        framed(&AlarmResponse { header: Some(call.header(revision)), alarms })
     };
-    let reader = surface.backend.reader();
+    let reader = call.reader();
     match action {
         AlarmAction::Get => {
-            surface.backend.read_barrier().await?;
+            call.member().read_barrier().await?;
             // `etcdctl endpoint health` lists the alarms to see whether the member can commit.
-            surface.backend.write_barrier().await?;
+            call.member().write_barrier().await?;
             let alarms = reader.alarms().into_iter();
             let wanted = |alarm: &AlarmMember| kind == AlarmType::None || alarm.alarm == kind as i32;
             Ok(answer(reader.revision(), alarms.filter(wanted).collect()))
         }
         AlarmAction::Activate | AlarmAction::Deactivate if kind == AlarmType::None => {
-            Ok(header_only(&surface.header(reader.revision())))
+            Ok(header_only(&call.header(reader.revision())))
         }
         AlarmAction::Activate | AlarmAction::Deactivate => {
             let mut applied = call.propose(Operation::Alarm(request)).await?;
@@ -84,9 +81,9 @@ pub(crate) fn shown_size(bytes: u64) -> u64 {
 }
 
 /// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
-pub(super) fn status(surface: &ClientSurface, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
+pub(super) fn status(call: &Authorized, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
     let MomentQuestion { unix_s, release } = question;
-    let reader = surface.backend.reader();
+    let reader = call.reader();
     if unix_s != 0 {
         let (revision, oldest_unix_s) = reader.revision_at(unix_s);
         return Ok(framed(&MomentAnswer { revision, oldest_unix_s, ..MomentAnswer::default() }));
@@ -98,7 +95,7 @@ pub(super) fn status(surface: &ClientSurface, question: MomentQuestion, _: Statu
     let stats = reader.stats();
     // Before the commit index, which must not lie behind it.
     let applied_index = reader.applied_index();
-    let node = surface.backend.status();
+    let node = call.member().status();
     let downgrade_target = reader.downgrade_target();
     let mut errors = Vec::new();
     if node.leader == 0 {
@@ -106,18 +103,18 @@ pub(super) fn status(surface: &ClientSurface, question: MomentQuestion, _: Statu
     }
     errors.extend(reader.alarms().iter().map(alarm_text));
     Ok(framed(&StatusResponse {
-        header: Some(surface.header(stats.revision)),
+        header: Some(call.header(stats.revision)),
         version: version::reported().to_owned(),
         db_size: shown_size(stats.disk_bytes) as i64,
         leader: node.leader,
-        raft_index: surface.backend.commit_index(),
+        raft_index: call.member().commit_index(),
         raft_term: node.term,
         raft_applied_index: applied_index,
         errors,
         db_size_in_use: shown_size(stats.live_bytes) as i64,
         is_learner: node.is_learner,
         storage_version: version::storage(&reader.cluster_version()).to_owned(),
-        db_size_quota: surface.backend.limits().quota.shown(),
+        db_size_quota: call.member().limits().quota.shown(),
         downgrade_info: Some(DowngradeInfo { enabled: !downgrade_target.is_empty(), target_version: downgrade_target }),
     }))
 }
@@ -132,66 +129,63 @@ pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
 
 /// Space is given back by itself, file by file when half of one is dead. Who asks gets the rest, too; what takes longer than
 /// callers like to wait goes on without them.
-pub(super) async fn defragment(surface: &ClientSurface, _: DefragmentRequest) -> Result<Bytes, Status> {
+pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Result<Bytes, Status> {
     let started = Instant::now();
     tracing::info!("starting defragment");
-    let is_done = match timeout(DEFRAGMENT_WAIT, surface.backend.defragment()).await {
+    let is_done = match timeout(DEFRAGMENT_WAIT, call.member().defragment()).await {
         Ok(result) => result.map(|()| true)?,
         Err(_) => false,
     };
     let took = started.elapsed();
-    surface.metrics.counts.defragment_seconds.observe(took.as_secs_f64());
+    call.gate().metrics.counts.defragment_seconds.observe(took.as_secs_f64());
     let text = if is_done { "finished defragment" } else { "the defragment goes on in the background" };
-    let bytes = surface.backend.reader().stats().disk_bytes;
+    let bytes = call.reader().stats().disk_bytes;
     tracing::info!(took = duration_text(took), "current-db-size-bytes" = bytes, "{text}");
     Ok(framed(&DefragmentResponse::default()))
 }
 
 /// Hashes the history aside, since it reads all of it.
-async fn hash_history(surface: &ClientSurface, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
-    let reader = surface.backend.reader().clone();
+async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
+    let reader = call.reader().clone();
     let started = Instant::now();
-    let hashed = tokio::task::spawn_blocking(move || reader.hash_kv(revision)).await;
+    let hashed = call.read_aside(false, move || reader.hash_kv(revision)).await;
     seconds.observe(started.elapsed().as_secs_f64());
-    match hashed {
-        Ok(hash) => Ok(hash?),
-        Err(error) => Err(Status::new(Code::Internal, format!("quorate: hashing failed: {error}"))),
-    }
+    Ok(hashed?)
 }
 
-pub(super) async fn hash(surface: &ClientSurface, _: HashRequest) -> Result<Bytes, Status> {
-    let hashed = hash_history(surface, 0, &surface.metrics.counts.hash_seconds).await?;
-    Ok(framed(&HashResponse { header: Some(surface.header(hashed.revision)), hash: hashed.hash }))
+pub(super) async fn hash(call: &Authorized, _: HashRequest) -> Result<Bytes, Status> {
+    let hashed = hash_history(call, 0, &call.gate().metrics.counts.hash_seconds).await?;
+    Ok(framed(&HashResponse { header: Some(call.header(hashed.revision)), hash: hashed.hash }))
 }
 
-pub(super) async fn hash_kv(surface: &ClientSurface, request: HashKvRequest) -> Result<Bytes, Status> {
+pub(super) async fn hash_kv(call: &Authorized, request: HashKvRequest) -> Result<Bytes, Status> {
     // What a compaction hashes answers for its revision, so one that is under way is waited for.
-    if request.revision <= surface.backend.reader().compact_revision() {
-        surface.backend.wait_compacted(request.revision).await?;
+    if request.revision <= call.reader().compact_revision() {
+        call.member().wait_compacted(request.revision).await?;
     }
-    let hashed = hash_history(surface, request.revision, &surface.metrics.counts.hash_revision_seconds).await?;
+    let hashed = hash_history(call, request.revision, &call.gate().metrics.counts.hash_revision_seconds).await?;
     Ok(framed(&HashKvResponse {
-        header: Some(surface.header(hashed.revision)),
+        header: Some(call.header(hashed.revision)),
         hash: hashed.hash,
         compact_revision: hashed.compact_revision,
         hash_revision: hashed.hash_revision,
     }))
 }
 
-pub(super) async fn move_leader(surface: &ClientSurface, request: MoveLeaderRequest) -> Result<Bytes, Status> {
+pub(super) async fn move_leader(call: &Authorized, request: MoveLeaderRequest) -> Result<Bytes, Status> {
     let target = request.target_id;
-    let own_id = surface.backend.identity().member_id;
-    if surface.backend.status().leader != own_id {
+    let own_id = call.member().identity().member_id;
+    if call.member().status().leader != own_id {
         return Err(NOT_LEADER);
     }
-    let members = surface.backend.reader().members();
+    let members = call.reader().members();
     if !members.iter().any(|member| member.id == target && !member.is_learner) {
         return Err(BAD_TRANSFEREE);
     }
     if target != own_id {
-        let mut changes = surface.backend.subscribe_status();
-        surface.backend.transfer_leader(target);
-        let patience = 2 * surface.election_timeout + TRANSFER_ALLOWANCE;
+        let mut changes = call.member().subscribe_status();
+        call.member().transfer_leader(target);
+        let patience = 2 * call.gate().settings.election_timeout + TRANSFER_ALLOWANCE;
         let led = timeout(patience, changes.wait_for(|status| status.leader == target)).await;
         if !matches!(led, Ok(Ok(_))) {
             return Err(Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long"));

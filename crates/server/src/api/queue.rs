@@ -4,15 +4,18 @@
 //! the place of a call that ended before its turn came.
 
 use crate::api::checks::check_size;
-use crate::api::client::Client;
-use crate::api::kv::write_txn;
+use crate::api::kv::{self, write_txn};
 use crate::api::lease::run_grant;
+use crate::request::Authorized;
+use bytes::Bytes;
 use prost::Message;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::turns;
+use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
-use quorate_proto::mvccpb::Event;
+use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
 use quorate_store::queue::{Access, Changes, Place, Queue};
@@ -27,45 +30,57 @@ const SESSION_TTL_S: i64 = 60;
 /// Events that wait for the waiting call, and history read at a time, bytes.
 const WATCH_BYTES: usize = 64 << 10;
 
-/// A failure as these services tell it: with etcd's text, but no code of its own.
-pub(super) fn untyped(status: Status) -> Status {
-    Status { code: Code::Unknown, ..status }
-}
-
 /// The lease a caller brought, or a new one.
-pub(super) async fn session(client: &Client, lease: i64) -> Result<i64, Status> {
+pub(super) async fn session(call: &Authorized, lease: i64) -> Result<i64, Status> {
     if lease != 0 {
         return Ok(lease);
     }
-    Ok(run_grant(client, LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 }).await?.id)
+    Ok(run_grant(call, LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 }).await?.id)
 }
 
 /// Runs a transaction made here.
-pub(super) async fn commit(client: &Client, request: TxnRequest) -> Result<TxnResponse, Status> {
-    check_size(&request, request.encoded_len(), client.surface.backend.limits().request_bytes_max)?;
-    let mut response = write_txn(client, request, None).await?.into_response()?;
-    response.header = response.header.map(|header| client.surface.header(header.revision));
+pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<TxnResponse, Status> {
+    check_size(&request, request.encoded_len(), call.gate().limits().request_bytes_max)?;
+    let mut response = write_txn(call, Operation::Txn(request)).await?.into_response()?;
+    response.header = response.header.map(|header| call.header(header.revision));
+
+    for operation in &mut response.responses {
+        if let Some(Response::ResponseRange(range)) = &mut operation.response {
+            range.kvs.iter_mut().for_each(|kv| keep(call, kv));
+        }
+    }
     Ok(response)
 }
 
-impl Access for Client {
+/// Counts a key-value that a waiting call holds. Another client may have made it large.
+fn keep(call: &Authorized, kv: &mut KeyValue) {
+    let connection = call.connection();
+    turns::made((kv.key.len() + kv.value.len()) as u64);
+    // The copies let the key outlive the record that holds both.
+    kv.key = connection.keep_answer(Bytes::copy_from_slice(&kv.key));
+    kv.value = connection.keep_answer(Bytes::copy_from_slice(&kv.value));
+}
+
+impl Access for Authorized {
     type Error = Status;
     type Changes = KeyEvents;
 
     async fn read(&mut self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        self.surface.backend.read_barrier().await?;
-        let (revision, kvs) = Self::read(self, Act::Range(&request), |reader| {
-            let reply = reader.range(&request)?;
-            Ok((reply.revision, reply.items.decode()?))
-        })?;
-        Ok(RangeResponse { header: Some(self.surface.header(revision)), kvs, ..Default::default() })
+        self.member().read_barrier().await?;
+        self.check(Act::Range(&request))?;
+        let reply = self.confirmed(Act::Range(&request), kv::read(self, &request).await)?;
+
+        let header = Some(self.header(reply.revision));
+        let mut kvs = reply.items.decode()?;
+        kvs.iter_mut().for_each(|kv| keep(self, kv));
+        Ok(RangeResponse { header, kvs, ..Default::default() })
     }
 
     fn follow(&mut self, request: WatchCreateRequest) -> KeyEvents {
         let woken = Arc::new(Notify::new());
         let wake = woken.clone();
         let limits = StreamLimits { queue_bytes_max: WATCH_BYTES, watchers_max: 1 };
-        let hub = self.surface.backend.reader().watch_hub();
+        let hub = self.reader().watch_hub();
         let stream = hub.open_stream(limits, Arc::new(move || wake.notify_one()));
         let spec = WatchSpec {
             watch_id: 0,
@@ -77,13 +92,13 @@ impl Access for Client {
             progress_notify: false,
         };
         stream.create(spec).expect("the only watcher of its stream, of a key that was read");
-        KeyEvents { client: self.clone(), stream, woken }
+        KeyEvents { call: self.clone(), stream, woken }
     }
 }
 
 /// Changes of some keys, as they happen.
 pub(crate) struct KeyEvents {
-    client: Client,
+    call: Authorized,
     stream: WatchStream,
     woken: Arc<Notify>,
 }
@@ -93,6 +108,7 @@ impl Changes for KeyEvents {
 
     async fn next(&mut self) -> Result<Option<(ResponseHeader, Vec<Event>)>, Status> {
         loop {
+            turns::next(self.call.connection().number()).await;
             let mut reached = 0;
             let mut decoded = Vec::new();
             for delivery in self.stream.next(WATCH_BYTES) {
@@ -100,8 +116,10 @@ impl Changes for KeyEvents {
                     Delivery::Events { revision, events, .. } => {
                         reached = revision;
                         for event in events {
-                            decoded
-                                .push(Event::decode(event).map_err(|_| Status::new(Code::DataLoss, "a broken event"))?);
+                            let broken = |_| Status::new(Code::DataLoss, "a broken event");
+                            let mut event = Event::decode(event).map_err(broken)?;
+                            event.kv.iter_mut().for_each(|kv| keep(&self.call, kv));
+                            decoded.push(event);
                         }
                     }
                     Delivery::Progress { .. } | Delivery::WatcherProgress { .. } => {}
@@ -109,7 +127,7 @@ impl Changes for KeyEvents {
                 }
             }
             if !decoded.is_empty() {
-                return Ok(Some((self.client.surface.header(reached), decoded)));
+                return Ok(Some((self.call.header(reached), decoded)));
             }
             self.woken.notified().await;
         }
@@ -118,19 +136,19 @@ impl Changes for KeyEvents {
 
 /// The place of a call. Dropped before its turn came, it is given up.
 pub(super) struct CallPlace<'a> {
-    client: &'a Client,
+    call: &'a Authorized,
     place: Place,
     is_kept: bool,
 }
 
 impl<'a> CallPlace<'a> {
-    pub(super) fn new(client: &'a Client, place: Place) -> Self {
-        Self { client, place, is_kept: false }
+    pub(super) fn new(call: &'a Authorized, place: Place) -> Self {
+        Self { call, place, is_kept: false }
     }
 
     /// Waits for its turn and keeps it. Answers the revision at which the own key was seen to be there still; `None`: it is gone.
     pub(super) async fn wait(mut self, queue: &Queue) -> Result<Option<i64>, Status> {
-        let own = self.place.await_turn(queue, &mut self.client.clone()).await?;
+        let own = self.place.await_turn(queue, &mut self.call.clone()).await?;
         self.is_kept = own.is_some();
         Ok(own.map(|own| quorate_store::queue::revision(own.header.as_ref())))
     }
@@ -144,11 +162,11 @@ impl Drop for CallPlace<'_> {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
-        let (surface, request) = (self.client.surface.clone(), self.place.leave());
+        let (member, request) = (self.call.member().clone(), self.place.leave());
         // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
         // client may have lost its right to the key while it waited.
         runtime.spawn(async move {
-            let _ = surface.backend.propose(Some(cluster_caller()), Operation::Txn(request)).await;
+            let _ = member.propose(Some(cluster_caller()), Operation::Txn(request)).await;
         });
     }
 }

@@ -4,18 +4,19 @@
 //! receiver the memory and not the server. What is announced is what is sent: a record that can't be read ends the
 //! stream with its failure.
 
-use crate::api::Reply;
 use crate::api::header::{
     begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
 };
 use crate::api::patience::Patience;
-use crate::api::turns::OwnTurns;
 use crate::api::untaken::guarded;
+use crate::request::Reply;
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::load::{Held, Opened};
+use quorate_net::turns;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::answer::AnswerFields;
 use quorate_store::error::Error;
@@ -40,6 +41,8 @@ const TAG_RANGE_RESPONSE: u8 = 0x0a;
 trait Records: Send + 'static {
     /// Bytes of all of them, before any was taken.
     fn encoded_bytes(&self) -> u64;
+    /// As [`RangeItems::held_bytes`].
+    fn held_bytes(&self) -> usize;
     /// As [`RangeItems::next_encoded`].
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error>;
     /// As [`RangeItems::awaits_repair`].
@@ -49,6 +52,10 @@ trait Records: Send + 'static {
 impl Records for RangeItems {
     fn encoded_bytes(&self) -> u64 {
         Self::encoded_bytes(self)
+    }
+
+    fn held_bytes(&self) -> usize {
+        Self::held_bytes(self)
     }
 
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
@@ -65,6 +72,10 @@ impl Records for AnswerFields {
         Self::encoded_bytes(self)
     }
 
+    fn held_bytes(&self) -> usize {
+        Self::held_bytes(self)
+    }
+
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
         Self::next_encoded(self, out, bytes_max)
     }
@@ -78,11 +89,13 @@ impl Records for AnswerFields {
 struct Left<R> {
     records: R,
     bytes: u64,
+    /// Counts the positions and keys that wait for the client.
+    _held: Option<Held>,
 }
 
 impl<R: Records> Left<R> {
-    fn new(records: R) -> Self {
-        Self { bytes: records.encoded_bytes(), records }
+    fn new(records: R, connection: &Opened) -> Self {
+        Self { bytes: records.encoded_bytes(), _held: connection.waits(records.held_bytes()), records }
     }
 
     /// Appends records until `out` holds `bytes_max` or all are sent.
@@ -134,21 +147,21 @@ impl Tail {
 pub(super) async fn answer_fields(
     header: &ResponseHeader,
     fields: AnswerFields,
-    turns: OwnTurns,
+    connection: &Opened,
 ) -> Result<Reply, Status> {
     let nothing = Tail { more: false, count: 0 };
     let total = total_bytes(header, fields.encoded_bytes(), nothing)?;
     let files = fields.kept_files();
-    let mut fields = Left::new(fields);
+    let mut fields = Left::new(fields, connection);
     if fields.bytes > WHOLE_BYTES_MAX {
-        let pieces = in_pieces(header, fields, nothing, total, turns);
+        let pieces = in_pieces(header, fields, nothing, total, connection);
         return Ok(Reply::Stream(guarded(pieces, move || files.are_needed_by_nobody_else())));
     }
     let mut out = begin_framed(header, fields.bytes as usize);
     while fields.bytes > 0 {
         fields.take_patiently(&mut out, usize::MAX).await?;
     }
-    turns.made(out.len());
+    turns::made(out.len() as u64);
     Ok(Reply::Message(Bytes::from(out)))
 }
 
@@ -164,14 +177,10 @@ fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Resul
     Ok(total as usize)
 }
 
-/// The answer of a range. `turns`: of its connection, asked for when it is made in pieces.
-pub(super) fn answer(
-    header: &ResponseHeader,
-    reply: RangeReply,
-    turns: impl FnOnce() -> OwnTurns,
-) -> Result<Reply, Status> {
+/// The answer of a range.
+pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
     let files = (reply.items.encoded_bytes() > WHOLE_BYTES_MAX).then(|| reply.items.kept_files());
-    match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, turns)?, files) {
+    match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?, files) {
         (Reply::Stream(pieces), Some(files)) => {
             Ok(Reply::Stream(guarded(pieces, move || files.are_needed_by_nobody_else())))
         }
@@ -183,12 +192,12 @@ fn answer_records<R: Records>(
     header: &ResponseHeader,
     records: R,
     tail: Tail,
-    turns: impl FnOnce() -> OwnTurns,
+    connection: &Opened,
 ) -> Result<Reply, Status> {
-    let mut records = Left::new(records);
+    let mut records = Left::new(records, connection);
     let total = total_bytes(header, records.bytes, tail)?;
     if records.bytes > WHOLE_BYTES_MAX {
-        return Ok(Reply::Stream(in_pieces(header, records, tail, total, turns())));
+        return Ok(Reply::Stream(in_pieces(header, records, tail, total, connection)));
     }
     let mut out = begin_framed(header, records.bytes as usize + tail.bytes());
     records.take(&mut out, usize::MAX)?;
@@ -210,52 +219,54 @@ fn in_pieces<R: Records>(
     records: Left<R>,
     tail: Tail,
     total: usize,
-    turns: OwnTurns,
+    connection: &Opened,
 ) -> ChunkStream {
     // Of its own size: it may wait for long until there is more.
     let mut head = Vec::with_capacity(FRAME_HEAD_BYTES + header_bytes(header));
     put_frame_head(&mut head, total);
     put_header(&mut head, header);
-    futures::stream::try_unfold(Some((records, head, turns)), move |state| async move {
-        let Some((mut records, mut out, turns)) = state else {
+    let number = connection.number();
+    futures::stream::try_unfold(Some((records, head)), move |state| async move {
+        let Some((mut records, mut out)) = state else {
             return Ok(None);
         };
         if out.is_empty() {
             // Other calls have their turn between pieces.
             tokio::task::yield_now().await;
         }
-        turns.next(false).await;
+        turns::next(number).await;
         out.reserve(PIECE_BYTES);
         records.take_patiently(&mut out, PIECE_BYTES).await?;
-        turns.made(out.len());
+        turns::made(out.len() as u64);
         let done = records.bytes == 0;
         if done {
             tail.put(&mut out);
         }
-        let next = (!done).then(|| (records, Vec::new(), turns));
+        let next = (!done).then(|| (records, Vec::new()));
         Ok(Some((Chunk { bytes: Bytes::from(out), messages: u64::from(done) }, next)))
     })
     .boxed()
 }
 
 /// The answer of a range as a stream of messages: header, count and `more` come with the last.
-pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, turns: OwnTurns) -> Reply {
+pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
     let files = reply.items.kept_files();
-    let messages = in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, turns);
+    let messages = in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
     Reply::Stream(guarded(messages, move || files.are_needed_by_nobody_else()))
 }
 
-fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, turns: OwnTurns) -> ChunkStream {
-    futures::stream::try_unfold(Some((Left::new(records), turns)), move |state| async move {
-        let Some((mut records, turns)) = state else {
+fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
+    let number = connection.number();
+    futures::stream::try_unfold(Some(Left::new(records, connection)), move |state| async move {
+        let Some(mut records) = state else {
             return Ok(None);
         };
         let mut fields = Vec::new();
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
-            turns.next(!fields.is_empty()).await;
+            turns::next_piece(number, !fields.is_empty()).await;
             let before = fields.len();
             records.take_patiently(&mut fields, (before + PIECE_BYTES).min(MESSAGE_BYTES)).await?;
-            turns.made(fields.len() - before);
+            turns::made((fields.len() - before) as u64);
             tokio::task::yield_now().await;
         }
         let more = records.bytes > 0;
@@ -272,7 +283,7 @@ fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, turns
         if !more {
             tail.put(&mut out);
         }
-        let next = more.then_some((records, turns));
+        let next = more.then_some(records);
         Ok(Some((Chunk { bytes: Bytes::from(out), messages: 1 }, next)))
     })
     .boxed()

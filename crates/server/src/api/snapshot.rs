@@ -1,10 +1,10 @@
 //! Maintenance.Snapshot: the store at one moment as etcd's backend file, then its SHA-256.
 //!
 //! The file is made piece by piece as the caller takes it, on helper threads; the apply thread only says what there is.
-//! Snapshots share a bound of memory ([`MEMORY_KIB_MAX`]). A caller may pause for minutes, as backups do that go to slow storage. While
+//! Snapshots share a bound of memory ([`SNAPSHOTS_KIB_MAX`]). A caller may pause for minutes, as backups do that go to slow storage. While
 //! it does, files stay on the disk that the store has replaced: a caller that pauses is given up when the disk gets tight.
 
-use super::{Call, ClientSurface, Reply};
+use crate::request::{Authorized, Reply, SNAPSHOTS_KIB_MAX};
 use bytes::Bytes;
 use quorate_backend::export::Export;
 use quorate_net::grpc::body::Chunk;
@@ -19,9 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// What all snapshots under way may take, KiB.
-pub(super) const MEMORY_KIB_MAX: usize = 64 << 10;
-/// What one takes, KiB: pieces that are made and wait.
+/// What one snapshot takes, KiB: pieces that are made and wait.
 const MEMORY_KIB: u32 = 1 << 10;
 /// Leases whose list takes a KiB.
 const LEASES_PER_KIB: u64 = 64;
@@ -48,23 +46,22 @@ fn ended_early(error: &tokio::task::JoinError) -> Status {
     Status::new(Code::Internal, format!("quorate: making the snapshot failed: {error}"))
 }
 
-pub(super) async fn snapshot(call: &Call, _: SnapshotRequest) -> Result<Reply, Status> {
-    let surface = &call.surface;
-    let leases = surface.backend.reader().stats().leases;
+pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Reply, Status> {
+    let leases = call.reader().stats().leases;
     let memory_kib = MEMORY_KIB.saturating_add(u32::try_from(leases / LEASES_PER_KIB).unwrap_or(u32::MAX));
     // A single one is always made.
-    let memory_kib = memory_kib.min(MEMORY_KIB_MAX as u32);
-    let Ok(permit) = surface.snapshots.clone().try_acquire_many_owned(memory_kib) else {
+    let memory_kib = memory_kib.min(SNAPSHOTS_KIB_MAX as u32);
+    let Ok(permit) = call.gate().snapshots.clone().try_acquire_many_owned(memory_kib) else {
         return Err(TOO_MANY_REQUESTS);
     };
-    let moment = surface.backend.moment().await?;
+    let moment = call.member().moment().await?;
     let revision = moment.checkpoint().revision;
     let version = version::storage(&moment.checkpoint().cluster_version).into();
     let export = tokio::task::spawn_blocking(move || Export::new(&moment)).await;
     let export = export.map_err(|error| ended_early(&error))?.map_err(|error| broken(&error))?;
     tracing::info!("total-bytes" = export.total_bytes(), revision, "sending database snapshot to client");
     let (pieces, taken) = mpsc::channel::<Piece>(PIECES_AHEAD_MAX);
-    let pieces = Pieces { sender: pieces, surface: surface.clone() };
+    let pieces = Pieces { sender: pieces, call: call.clone() };
     tokio::spawn(produce(export, version, pieces, permit));
     Ok(Reply::Stream(Box::pin(futures::stream::unfold(Some(taken), |taken| async {
         let mut taken = taken?;
@@ -114,7 +111,7 @@ async fn produce(mut export: Export, version: Arc<str>, pieces: Pieces, permit: 
 /// What waits for the caller.
 struct Pieces {
     sender: mpsc::Sender<Piece>,
-    surface: Arc<ClientSurface>,
+    call: Authorized,
 }
 
 impl Pieces {
@@ -124,9 +121,9 @@ impl Pieces {
     }
 
     fn is_disk_tight(&self) -> bool {
-        let free_bytes = u64::try_from(self.surface.metrics.counts.disk_free_bytes.get()).unwrap_or(0);
+        let free_bytes = u64::try_from(self.call.gate().metrics.counts.disk_free_bytes.get()).unwrap_or(0);
         // Zero: nobody knows.
-        (1..self.surface.backend.reader().stats().disk_bytes).contains(&free_bytes)
+        (1..self.call.reader().stats().disk_bytes).contains(&free_bytes)
     }
 }
 

@@ -4,7 +4,7 @@
 //! replaced and deleted them, and their space would be lost for as long as the client likes. Owns the giving up of such answers.
 //! Invariant: an answer that costs nobody anything waits for ever.
 
-use crate::api::ending::every;
+use crate::request::every;
 use futures::Stream;
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};

@@ -1,36 +1,36 @@
 //! The watch service: one client stream with any number of watchers.
 //!
-//! The answer is made when the connection asks for it: everything the hub has for the stream at that moment becomes one
-//! chunk. While the connection is slow nothing is asked of the hub, whose queue is bounded.
+//! The answer is made when the connection asks for it, one chunk at a time. While the connection is slow nothing is asked of the
+//! hub, whose queue is bounded. Each watcher is authorized by itself, and again when users or roles have changed.
 
-use crate::api::client::Client;
-use crate::api::ending::{Ending, every};
+use crate::api::dispatch::decode_streamed;
 use crate::api::wire::{Fields, put_response};
-use crate::api::{Call, ClientSurface, Reply};
+use crate::request::{Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
 use http_body::Body;
 use quorate_member::metrics::StreamFailure;
 use quorate_net::grpc::body::Chunk;
-use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::Status;
-use quorate_net::method::Method;
+use quorate_net::load::{Held, What};
+use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use quorate_proto::method::Method;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::range::KeyRange;
 use quorate_store::watch::{Delivery, StreamLimits, WatchRefused, WatchSpec, WatchStream};
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::{Pin, pin};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
-use tokio::task::yield_now;
 use tokio::time::Interval;
 
 /// Bytes of events that wait in the hub for a slow client.
@@ -39,12 +39,18 @@ const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// Watchers of one stream.
 const WATCHERS_MAX: usize = 200_000;
 
+/// The memory of a watcher here and in the hub, beside its keys.
+const WATCHER_BYTES: usize = 640;
+
 /// Events taken for one chunk (but whole revisions), and answers to requests gathered in one, bytes. What is taken is made for
 /// this client alone, and made at one go: small, so that many slow clients cost little, and keep nobody waiting.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Requests done before all others that are ready have their turn: well below a millisecond.
-const REQUESTS_PER_TURN: usize = 256;
+/// Requests done for one chunk: well below a millisecond.
+const REQUESTS_PER_CHUNK: usize = 256;
+
+/// A request takes as long as making so many bytes of an answer.
+const REQUEST_WORK: usize = 4 << 10;
 
 /// The id in answers that belong to no watcher.
 const NO_WATCHER: i64 = -1;
@@ -58,67 +64,59 @@ struct Alarm {
 
 /// One call of Watch.
 struct WatchCall<B> {
-    call: Call,
-    surface: Arc<ClientSurface>,
+    request: Arc<Request>,
     reader: MessageReader<B>,
     /// The caller will send nothing more; its watchers go on.
     half_closed: bool,
-    stream: WatchStream,
+    /// The stream in the hub, from the first authorized watcher on.
+    stream: Option<WatchStream>,
     alarm: Arc<Alarm>,
+    /// The memory of each watcher, and the permit for all of them.
+    sizes: BTreeMap<i64, usize>,
+    held: Held,
     /// Watchers whose large answers are to be split.
     fragmented: BTreeSet<i64>,
     progress: Option<Interval>,
     /// Watchers that were let through while auth was on.
     judged: BTreeMap<i64, Judged>,
-    /// A watcher that waits until this member has applied its client's log-in.
-    catching_up: Option<CatchingUp>,
+    /// A request that waits until this member has applied its client's log-in.
+    catching_up: Option<(BoxFuture<'static, ()>, Bytes)>,
+    /// Deliveries that the last chunk had no room for. One revision may be for many watchers.
+    unsent: VecDeque<Delivery>,
+    unsent_held: Option<Held>,
+    turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
-    ended: bool,
-    /// There was much to do at one go: others come first. A connection asks for one chunk after the other.
-    had_a_turn: bool,
 }
 
 /// Whom a watcher was let through for, and what it watches.
 struct Judged {
-    client: Client,
+    call: Authorized,
     key: Bytes,
     range_end: Bytes,
     /// The auth revision as of which it was judged last; 0: when it was made.
     as_of: u64,
 }
 
-struct CatchingUp {
-    caught_up: Pin<Box<dyn Future<Output = ()> + Send>>,
-    request: WatchCreateRequest,
-}
-
-pub(super) fn watch<B>(call: Call, reader: MessageReader<B>) -> Reply
+pub(super) fn watch<B>(request: Arc<Request>, reader: MessageReader<B>) -> Reply
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    let alarm = Arc::new(Alarm::default());
-    let rung = alarm.clone();
-    let wake = Arc::new(move || {
-        if !rung.rung.swap(true, Ordering::AcqRel) {
-            rung.waker.wake();
-        }
-    });
-    let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: WATCHERS_MAX };
-    let ending = Ending::new(&call);
     Reply::Stream(Box::pin(WatchCall {
-        stream: call.surface.backend.reader().watch_hub().open_stream(limits, wake),
-        surface: call.surface.clone(),
-        call,
         reader,
         half_closed: false,
-        alarm,
+        stream: None,
+        alarm: Arc::default(),
+        sizes: BTreeMap::new(),
+        held: request.connection().nothing(What::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
         judged: BTreeMap::new(),
         catching_up: None,
-        ending,
-        ended: false,
-        had_a_turn: false,
+        unsent: VecDeque::new(),
+        unsent_held: None,
+        turn: None,
+        ending: Ending::new(&request),
+        request,
     }))
 }
 
@@ -127,43 +125,30 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let call = self.get_mut();
-        if call.ended {
-            return Poll::Ready(None);
-        }
         if let Poll::Ready(status) = call.ending.poll(cx) {
-            call.ended = true;
             return Poll::Ready(Some(Err(status)));
         }
-        // Behind all that is ready, and what the sockets have brought meanwhile.
-        if std::mem::take(&mut call.had_a_turn) && pin!(yield_now()).poll(cx).is_pending() {
-            return Poll::Pending;
-        }
+        ready!(call.poll_turn(cx));
+
+        // Requests wait for the deliveries that were taken, so that nothing follows a watcher's cancellation.
         let mut chunk = Gathered::default();
-        if let Err(status) = call.take_requests(cx, &mut chunk) {
-            call.ended = true;
-            return Poll::Ready(Some(Err(status)));
+        if call.unsent.is_empty() {
+            call.take_requests(cx, &mut chunk)?;
+        } else {
+            call.deliver(&mut chunk, Instant::now());
         }
-        if let Some(progress) = &mut call.progress {
+        if let (Some(progress), Some(stream)) = (&mut call.progress, &call.stream) {
             while progress.poll_tick(cx).is_ready() {
-                call.stream.interval_passed();
+                stream.interval_passed();
             }
         }
         while chunk.is_empty() {
-            // Registered before the look, so that what comes in between wakes the task.
-            call.alarm.waker.register(cx.waker());
-            if !call.alarm.rung.swap(false, Ordering::AcqRel) {
-                return Poll::Pending;
-            }
-            let started = Instant::now();
-            let deliveries = call.stream.next(CHUNK_BYTES);
-            if !deliveries.is_empty() {
-                // There may be more behind a budget that was used up.
-                call.alarm.rung.store(true, Ordering::Release);
-                let ended = call.judge_again(&deliveries, &mut chunk);
-                call.deliver(deliveries, &ended, &mut chunk, started);
-            }
+            ready!(call.poll_events(cx, &mut chunk));
         }
-        call.had_a_turn |= chunk.bytes.len() >= CHUNK_BYTES;
+
+        if chunk.bytes.len() as u64 >= LARGE_BYTES {
+            turns::made(chunk.bytes.len() as u64);
+        }
         Poll::Ready(Some(Ok(Chunk { bytes: Bytes::from(chunk.bytes), messages: chunk.messages })))
     }
 }
@@ -187,177 +172,214 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.turn.is_none() && turns::are_taken() {
+            self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
+        }
+        if let Some(turn) = &mut self.turn {
+            ready!(turn.as_mut().poll(cx));
+            self.turn = None;
+        }
+        Poll::Ready(())
+    }
+
+    /// Takes what the hub has for the stream, and puts the first of it into the chunk.
+    fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<()> {
+        // Registered before the look, so that what comes in between wakes the task.
+        self.alarm.waker.register(cx.waker());
+        let Some(stream) = self.stream.as_ref().filter(|_| self.alarm.rung.swap(false, Ordering::AcqRel)) else {
+            return Poll::Pending;
+        };
+        let started = Instant::now();
+        self.unsent = stream.next(CHUNK_BYTES).into();
+        if self.unsent.is_empty() {
+            return Poll::Ready(());
+        }
+
+        // There may be more behind a budget that was used up.
+        self.alarm.rung.store(true, Ordering::Release);
+        self.judge_again(chunk);
+        self.deliver(chunk, started);
+        if !self.unsent.is_empty() {
+            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent));
+        }
+        Poll::Ready(())
+    }
+
     /// Does what the caller asks for, until there is no more of it at the moment or the answers fill a chunk.
     fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
-        if let Some(mut waiting) = self.catching_up.take() {
-            if waiting.caught_up.as_mut().poll(cx).is_pending() {
-                self.catching_up = Some(waiting);
-                return Ok(());
-            }
-            let client = self.call.client_at_once().unwrap_or(Err(INVALID_AUTH_TOKEN));
-            self.create(client, waiting.request, chunk);
-        }
-        let mut requests = 0;
-        while !self.half_closed && chunk.bytes.len() < CHUNK_BYTES && requests < REQUESTS_PER_TURN {
-            requests += 1;
-            let bytes = match self.reader.poll_message(cx) {
-                Poll::Pending => return Ok(()),
-                Poll::Ready(None) => {
-                    // As in etcd, watchers outlive their caller's last word.
-                    self.half_closed = true;
+        for _ in 0..REQUESTS_PER_CHUNK {
+            if let Some((caught_up, bytes)) = &mut self.catching_up {
+                if caught_up.as_mut().poll(cx).is_pending() {
                     return Ok(());
                 }
-                Poll::Ready(Some(bytes)) => {
-                    bytes.inspect_err(|_| self.surface.metrics.stream_failed(StreamFailure::WatchReceive))?
-                }
-            };
-            self.surface.metrics.method(Method::Watch).messages_received.increment();
-            self.surface.metrics.counts.client_received_bytes.add(bytes.len() as u64);
-            let started = Instant::now();
-            let request: WatchRequest = self.call.decode(bytes)?;
-            match request.request_union {
-                Some(RequestUnion::CreateRequest(request)) => match self.call.client_at_once() {
-                    Some(client) => self.create(client, request, chunk),
-                    None => {
-                        let backend = self.surface.backend.clone();
-                        let caught_up = Box::pin(async move {
-                            // Should it fail, the token is judged by what is known.
-                            let _ = backend.read_barrier().await;
-                        });
-                        self.catching_up = Some(CatchingUp { caught_up, request });
-                        cx.waker().wake_by_ref();
-                        return Ok(());
-                    }
-                },
-                Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, chunk),
-                Some(RequestUnion::ProgressRequest(_)) => {
-                    let progress = self.stream.request_progress().into_iter().collect();
-                    self.deliver(progress, &BTreeSet::new(), chunk, started);
-                }
-                None => {}
+                let bytes = bytes.clone();
+                self.take_request(bytes, chunk)?;
+                self.catching_up = None;
             }
-            self.surface.metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
+            if self.half_closed {
+                return Ok(());
+            }
+            if chunk.bytes.len() >= CHUNK_BYTES {
+                break;
+            }
+
+            match self.reader.poll_message(cx) {
+                Poll::Pending => return Ok(()),
+                // As in etcd, watchers outlive their caller's last word.
+                Poll::Ready(None) => self.half_closed = true,
+                Poll::Ready(Some(Err(status))) => {
+                    self.request.gate().metrics.stream_failed(StreamFailure::WatchReceive);
+                    return Err(status);
+                }
+                Poll::Ready(Some(Ok(bytes))) => {
+                    self.request.count_received(Method::Watch, &bytes);
+                    self.take_request(bytes, chunk)?;
+                }
+            }
         }
-        if !self.half_closed {
-            // Requests that wait are taken with the next chunk.
-            self.had_a_turn = true;
-            cx.waker().wake_by_ref();
-        }
+        // Requests that wait are taken with the next chunk.
+        cx.waker().wake_by_ref();
         Ok(())
     }
 
-    fn create(&mut self, client: Result<Client, Status>, request: WatchCreateRequest, chunk: &mut Gathered) {
-        if request.start_revision < 0 {
+    fn take_request(&mut self, bytes: Bytes, chunk: &mut Gathered) -> Result<(), Status> {
+        let started = Instant::now();
+        turns::made((REQUEST_WORK + bytes.len()) as u64);
+        let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
+        match request.request_union {
             // As in etcd, whoever asks.
-            return self.refuse(&refusal_text(WatchRefused::Compacted), chunk);
+            Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
+                self.refuse(&refusal_text(WatchRefused::Compacted), chunk);
+            }
+            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes) {
+                Some(Ok(call)) => self.create(call, &create, chunk),
+                Some(Err(status)) => self.refuse(&status.go_text(), chunk),
+                None => return Ok(()),
+            },
+            Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, "", chunk),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
+                self.deliver(chunk, started);
+            }
+            None => {}
         }
-        let permitted = client.and_then(|client| {
-            client.authorize(Act::Watch { key: &request.key, range_end: &request.range_end })?;
-            Ok(client)
-        });
-        let client = match permitted {
-            Ok(client) => client,
-            Err(status) => return self.refuse(&status.go_text(), chunk),
-        };
-        let (key, range_end) = (request.key.clone(), request.range_end.clone());
+        self.request.gate().metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
+        Ok(())
+    }
+
+    /// `None`: the request waits, as it was sent, until this member has caught up with its token.
+    fn authorize(&mut self, create: &WatchCreateRequest, bytes: Bytes) -> Option<Result<Authorized, Status>> {
+        let act = Act::Watch { key: &create.key, range_end: &create.range_end };
+        if self.catching_up.is_some() {
+            return Some(self.request.authorize_applied(act));
+        }
+
+        let outcome = self.request.authorize_unless_behind(act);
+        if outcome.is_none() {
+            let request = self.request.clone();
+            // Should it fail, the token is judged by what is known.
+            self.catching_up = Some((Box::pin(async move { drop(request.catch_up().await) }), bytes));
+        }
+        outcome
+    }
+
+    fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut Gathered) {
+        // The hub may copy the keys once more.
+        let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
+        if !self.held.grow_by(bytes) {
+            return self.refuse(&refusal_text(WatchRefused::TooMany), chunk);
+        }
+
+        // The copies let the message go, which may be far larger than its keys.
+        let (key, range_end) = (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
         let filtered = |filter: FilterType| request.filters.contains(&(filter as i32));
         let spec = WatchSpec {
             watch_id: request.watch_id,
-            range: watched_range(request.key, request.range_end),
+            range: watched_range(key.clone(), range_end.clone()),
             start_revision: request.start_revision,
             no_put: filtered(FilterType::Noput),
             no_delete: filtered(FilterType::Nodelete),
             prev_kv: request.prev_kv,
             progress_notify: request.progress_notify,
         };
-        match self.stream.create(spec) {
-            Ok((watch_id, revision)) => {
-                if request.fragment {
-                    self.fragmented.insert(watch_id);
-                } else {
-                    // The id may have belonged to a watcher that ended.
-                    self.fragmented.remove(&watch_id);
-                }
-                if request.progress_notify && self.progress.is_none() {
-                    self.progress = Some(every(self.surface.backend.limits().progress_interval));
-                }
-                if client.is_judged() {
-                    self.judged.insert(watch_id, Judged { client, key, range_end, as_of: 0 });
-                } else {
-                    self.judged.remove(&watch_id);
-                }
-                let header = self.surface.header(revision);
-                chunk.put(&Fields { created: true, ..Fields::new(&header, watch_id) }, &[]);
+        let stream = self.stream.get_or_insert_with(|| open_stream(&call, self.alarm.clone()));
+        let (watch_id, revision) = match stream.create(spec) {
+            Ok(created) => created,
+            Err(refused) => {
+                self.held.shrink_by(bytes);
+                return self.refuse(&refusal_text(refused), chunk);
             }
-            Err(refused) => self.refuse(&refusal_text(refused), chunk),
+        };
+
+        chunk.put(&Fields { created: true, ..Fields::new(&call.header(revision), watch_id) }, &[]);
+        self.sizes.insert(watch_id, bytes);
+        if request.fragment {
+            self.fragmented.insert(watch_id);
+        }
+        if request.progress_notify && self.progress.is_none() {
+            self.progress = Some(every(call.gate().limits().progress_interval));
+        }
+        if call.is_identified() {
+            self.judged.insert(watch_id, Judged { call, key, range_end, as_of: 0 });
         }
     }
 
     fn refuse(&self, reason: &str, chunk: &mut Gathered) {
-        let header = self.surface.header(self.surface.backend.reader().revision());
+        let header = self.request.gate().newest_header();
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
-    /// Of the watchers that are to be told something, ends those whose clients lost their right since they were judged last; answers
-    /// which. To be called behind the taking of deliveries: what was written after the change is among those not sent.
-    fn judge_again(&mut self, deliveries: &[Delivery], chunk: &mut Gathered) -> BTreeSet<i64> {
-        let mut ended = BTreeSet::new();
+    /// Of the watchers that are to be told something, ends those whose clients lost their right since they were judged last. To be
+    /// called behind the taking of deliveries: what was written after the change is among those not sent.
+    fn judge_again(&mut self, chunk: &mut Gathered) {
         if self.judged.is_empty() {
-            return ended;
+            return;
         }
-        let reader = self.surface.backend.reader();
-        let (revision, header) = (reader.auth_revision(), self.surface.header(reader.revision()));
-        for watch_id in deliveries.iter().filter_map(watcher_of) {
+        let mut ended = BTreeMap::new();
+        for watch_id in self.unsent.iter().filter_map(watcher_of) {
             let Some(judged) = self.judged.get_mut(&watch_id) else { continue };
-            if std::mem::replace(&mut judged.as_of, revision) == revision {
-                continue;
-            }
-            let act = Act::Watch { key: &judged.key, range_end: &judged.range_end };
-            if let Err(status) = judged.client.authorize_user(act) {
-                self.stream.cancel(watch_id);
-                let reason = status.go_text();
-                let fields = Fields { canceled: true, reason: &reason, ..Fields::new(&header, watch_id) };
-                chunk.put(&fields, &[]);
-                self.judged.remove(&watch_id);
-                self.fragmented.remove(&watch_id);
-                ended.insert(watch_id);
+            let revision = judged.call.reader().auth_revision();
+            if std::mem::replace(&mut judged.as_of, revision) != revision
+                && let Err(status) =
+                    judged.call.check_user(Act::Watch { key: &judged.key, range_end: &judged.range_end })
+            {
+                ended.insert(watch_id, status.go_text());
             }
         }
-        ended
-    }
 
-    fn cancel(&mut self, watch_id: i64, chunk: &mut Gathered) {
-        if self.stream.cancel(watch_id) {
-            self.judged.remove(&watch_id);
-            self.fragmented.remove(&watch_id);
-            let header = self.surface.header(self.surface.backend.reader().revision());
-            chunk.put(&Fields { canceled: true, ..Fields::new(&header, watch_id) }, &[]);
+        self.unsent.retain(|delivery| watcher_of(delivery).is_none_or(|watch_id| !ended.contains_key(&watch_id)));
+        for (watch_id, reason) in ended {
+            self.cancel(watch_id, &reason, chunk);
         }
     }
 
-    /// Puts the deliveries into the chunk, but those of watchers that just ended. `started`: when they were looked for.
-    fn deliver(&mut self, deliveries: Vec<Delivery>, ended: &BTreeSet<i64>, chunk: &mut Gathered, started: Instant) {
-        let mut header = self.surface.header(0);
+    fn cancel(&mut self, watch_id: i64, reason: &str, chunk: &mut Gathered) {
+        let Some(stream) = self.stream.as_ref().filter(|_| self.sizes.contains_key(&watch_id)) else { return };
+        stream.cancel(watch_id);
+        self.forget(watch_id);
+
+        let header = self.request.gate().newest_header();
+        chunk.put(&Fields { canceled: true, reason, ..Fields::new(&header, watch_id) }, &[]);
+    }
+
+    /// Gives back what was kept for a watcher that has ended.
+    fn forget(&mut self, watch_id: i64) {
+        self.held.shrink_by(self.sizes.remove(&watch_id).unwrap_or(0));
+        self.judged.remove(&watch_id);
+        self.fragmented.remove(&watch_id);
+    }
+
+    /// Moves unsent deliveries into the chunk until it is full. `started`: when they were looked for.
+    fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
+        let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
-        for delivery in deliveries {
-            if watcher_of(&delivery).is_some_and(|watch_id| ended.contains(&watch_id)) {
-                continue;
-            }
+        while let Some(delivery) = self.unsent.pop_front() {
             match delivery {
                 Delivery::Events { watch_id, revision, events } => {
                     header.revision = revision;
                     events_sent += events.len() as u64;
-                    let fields = Fields::new(&header, watch_id);
-                    if !self.fragmented.contains(&watch_id) {
-                        chunk.put(&fields, &events);
-                        continue;
-                    }
-                    let mut rest = &events[..];
-                    while !rest.is_empty() {
-                        let (part, left) = rest.split_at(fields.part_length(rest, self.surface.message_bytes_max()));
-                        chunk.put(&Fields { fragment: !left.is_empty(), ..fields }, part);
-                        rest = left;
-                    }
+                    self.put_events(Fields::new(&header, watch_id), &events, chunk);
                 }
                 Delivery::Progress { revision } => {
                     header.revision = revision;
@@ -370,27 +392,68 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 Delivery::Compacted { watch_id, compact_revision } => {
                     // As in etcd, this header has no revision.
                     header.revision = 0;
-                    self.fragmented.remove(&watch_id);
+                    self.forget(watch_id);
                     chunk.put(&Fields { canceled: true, compact_revision, ..Fields::new(&header, watch_id) }, &[]);
                 }
                 Delivery::Broken { watch_id } => {
                     header.revision = 0;
-                    self.fragmented.remove(&watch_id);
+                    self.forget(watch_id);
                     let reason = Error::Corrupt.to_string();
                     chunk.put(&Fields { canceled: true, reason: &reason, ..Fields::new(&header, watch_id) }, &[]);
                 }
             }
+            if chunk.bytes.len() >= 2 * CHUNK_BYTES {
+                break;
+            }
         }
-        let metrics = &self.surface.metrics;
+        if self.unsent.is_empty() {
+            (self.unsent, self.unsent_held) = (VecDeque::new(), None);
+        }
+
+        let counts = &self.request.gate().metrics.counts;
         let seconds = started.elapsed().as_secs_f64();
         if events_sent == 0 {
-            metrics.counts.watch_progress_seconds.observe(seconds);
+            counts.watch_progress_seconds.observe(seconds);
         } else {
-            metrics.counts.events_sent.add(events_sent);
-            metrics.counts.watch_send_seconds.observe(seconds);
-            metrics.counts.watch_send_event_seconds.observe(seconds / events_sent as f64);
+            counts.events_sent.add(events_sent);
+            counts.watch_send_seconds.observe(seconds);
+            counts.watch_send_event_seconds.observe(seconds / events_sent as f64);
         }
     }
+
+    fn put_events(&self, fields: Fields<'_>, events: &[Bytes], chunk: &mut Gathered) {
+        if !self.fragmented.contains(&fields.watch_id) {
+            return chunk.put(&fields, events);
+        }
+        let mut rest = events;
+        while !rest.is_empty() {
+            let (part, left) = rest.split_at(fields.part_length(rest, self.request.gate().message_bytes_max()));
+            chunk.put(&Fields { fragment: !left.is_empty(), ..fields }, part);
+            rest = left;
+        }
+    }
+}
+
+fn open_stream(call: &Authorized, alarm: Arc<Alarm>) -> WatchStream {
+    let wake = Arc::new(move || {
+        if !alarm.rung.swap(true, Ordering::AcqRel) {
+            alarm.waker.wake();
+        }
+    });
+    let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: WATCHERS_MAX };
+    call.reader().watch_hub().open_stream(limits, wake)
+}
+
+/// The memory of deliveries. Watchers share an event's bytes.
+fn shared_bytes(deliveries: &VecDeque<Delivery>) -> usize {
+    let mut seen = HashSet::new();
+    let mut bytes = deliveries.capacity() * size_of::<Delivery>();
+    for delivery in deliveries {
+        let Delivery::Events { events, .. } = delivery else { continue };
+        bytes += events.capacity() * size_of::<Bytes>();
+        bytes += events.iter().filter(|event| seen.insert(event.as_ptr())).map(Bytes::len).sum::<usize>();
+    }
+    bytes
 }
 
 fn watcher_of(delivery: &Delivery) -> Option<i64> {

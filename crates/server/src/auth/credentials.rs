@@ -1,7 +1,6 @@
 //! What a call brings along to tell who calls: a token in its metadata, a certificate on its connection.
 
 use http::HeaderMap;
-use http::header::HeaderValue;
 use std::fmt;
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ const BEARER: &[u8] = b"Bearer ";
 /// Of one call. Says nothing about whether it holds.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
-    token: Option<HeaderValue>,
+    token: Option<Box<[u8]>>,
     common_name: Option<Arc<str>>,
 }
 
@@ -36,7 +35,8 @@ impl Credentials {
     /// gateway passes on, since that certificate is the gateway's. An empty one is a name that no user has. `None`: the call brings
     /// nothing.
     pub(crate) fn read(headers: &HeaderMap, common_name: Option<&Arc<str>>) -> Option<Box<Self>> {
-        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).cloned();
+        // A header is a part of the connection's buffer, which a long call must not keep alive.
+        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).map(|token| token.as_bytes().into());
         let certified = common_name.filter(|_| !headers.contains_key(GATEWAY));
         if token.is_none() && certified.is_none() {
             return None;
@@ -46,7 +46,7 @@ impl Credentials {
 
     /// The bare token.
     pub(crate) fn token(&self) -> Option<&[u8]> {
-        let token = self.token.as_ref()?.as_bytes();
+        let token = self.token.as_deref()?;
         Some(token.strip_prefix(BEARER).unwrap_or(token))
     }
 
@@ -59,7 +59,7 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::header::HeaderName;
+    use http::header::{HeaderName, HeaderValue};
 
     fn read(pairs: &[(&'static str, &'static str)]) -> Credentials {
         let headers = pairs

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use quorate_member::remote::{Remote, RemoteSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_net::tls::{Protocol, TlsDialer};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -20,6 +19,7 @@ use quorate_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
+use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
 use std::collections::BTreeMap;
 use tokio::time::timeout;

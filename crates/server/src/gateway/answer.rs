@@ -2,7 +2,8 @@
 
 use super::requests::{Messages, Taken, Values};
 use super::{decode, metadata};
-use crate::api::{ClientSurface, LARGE_BYTES, Reply, Stopping, call};
+use crate::api::call;
+use crate::request::{Gate, Origin, Reply, Stopping};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
@@ -13,13 +14,13 @@ use quorate_net::grpc::body::{ChunkStream, ReplyBody};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::head::CallHead;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, framed_bytes};
-use quorate_net::grpc::room::Room;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::json::{Malformed, Printer, print, status_text};
-use quorate_net::method::{Kind, Method};
 use quorate_net::reply::{self, JSON};
 use quorate_net::routes;
+use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::descriptor::{self, MessageDescriptor};
+use quorate_proto::method::{Kind, Method};
 use quorate_text::json::Escapes;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -40,10 +41,10 @@ const FORM: &[u8] = b"application/x-www-form-urlencoded";
 const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Answers a request of the connection with that number, whose path, as decoded, lies under [`routes::ROOT`].
+/// Answers a request whose path, as decoded, lies under [`routes::ROOT`].
 pub(crate) async fn answer<B>(
-    surface: &Arc<ClientSurface>,
-    connection: u32,
+    gate: &Arc<Gate>,
+    origin: Origin,
     path: &str,
     request: Request<B>,
     stopping: Stopping,
@@ -61,9 +62,8 @@ where
         let metadata = metadata::of_headers(&parts.headers)?;
         let (input, output) = descriptor::method(method.path()).expect("every route's method has its messages");
         let timeout = CallHead::read(&metadata)?.timeout;
-        let exchange = Exchange { surface, connection, method, metadata, output, stopping, started, timeout };
-        let room = Room::new(&surface.loads, connection);
-        let values = Values::new(body, JSON_FACTOR * surface.message_bytes_max(), room);
+        let values = Values::new(body, JSON_FACTOR * gate.message_bytes_max(), origin.connection.clone());
+        let exchange = Exchange { gate, origin, method, metadata, output, stopping, started, timeout };
         match method.kind() {
             Kind::Unary => {
                 let message = exchange.read(values, input).await?;
@@ -90,8 +90,8 @@ fn is_post(parts: &http::request::Parts) -> bool {
 
 /// A call on its way.
 struct Exchange<'a> {
-    surface: &'a Arc<ClientSurface>,
-    connection: u32,
+    gate: &'a Arc<Gate>,
+    origin: Origin,
     method: Method,
     metadata: HeaderMap,
     output: &'static MessageDescriptor,
@@ -109,17 +109,18 @@ impl Exchange<'_> {
         let invalid = |reason: String| Status::new(Code::InvalidArgument, reason);
         let message = match values.only().await {
             Taken::Value(json) => {
-                let work = READING_FACTOR * json.len();
-                self.surface.turn(self.connection, || work as u64 >= LARGE_BYTES).await;
-                let message = decode::decode(&json, input);
-                self.surface.made(work);
-                message.map_err(invalid)?
+                let work = (READING_FACTOR * json.len()) as u64;
+                if work >= LARGE_BYTES {
+                    turns::next(self.origin.connection.number()).await;
+                    turns::made(work);
+                }
+                decode::decode(&json, input).map_err(invalid)?
             }
             Taken::End => Vec::new(),
             Taken::Broken(reason) => return Err(invalid(reason)),
             Taken::Refused(status) => return Err(status),
             Taken::TooLong(length) => {
-                let bytes_max = self.surface.message_bytes_max();
+                let bytes_max = self.gate.message_bytes_max();
                 let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
@@ -135,7 +136,7 @@ impl Exchange<'_> {
 
     async fn unary(self, body: Full<Bytes>) -> Result<Response<ReplyBody>, Status> {
         self.check_deadline()?;
-        let outcome = call(self.surface, self.connection, self.method, &self.metadata, body, self.stopping).await;
+        let outcome = call(self.gate, self.origin, self.method, &self.metadata, body, self.stopping).await;
         let answered = match outcome? {
             Reply::Message(framed) => {
                 let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
@@ -158,7 +159,7 @@ impl Exchange<'_> {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
         self.check_deadline()?;
-        let chunks = match call(self.surface, self.connection, self.method, &self.metadata, body, self.stopping).await {
+        let chunks = match call(self.gate, self.origin, self.method, &self.metadata, body, self.stopping).await {
             Ok(Reply::Stream(chunks)) => chunks,
             Ok(Reply::Message(_)) => unreachable!("methods that stream answer with streams"),
             Err(status) => return Ok(failed_stream(&status)),

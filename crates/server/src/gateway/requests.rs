@@ -8,8 +8,9 @@ use super::scan::{Scanner, Step};
 use bytes::{Buf, Bytes, BytesMut};
 use http_body::{Body, Frame};
 use quorate_net::grpc::request::{framed_bytes, put_frame_head};
-use quorate_net::grpc::room::{ARRIVAL_TIMEOUT, Arriving, NO_ROOM, Room, TOO_SLOW};
+use quorate_net::grpc::room::{ARRIVAL_TIMEOUT, Arriving, NO_ROOM, TOO_SLOW};
 use quorate_net::grpc::status::Status;
+use quorate_net::load::Opened;
 use quorate_proto::descriptor::MessageDescriptor;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -41,8 +42,8 @@ pub(super) struct Values<B> {
     /// How many bytes of the buffer the scanner saw.
     scanned: usize,
     scanner: Scanner,
-    /// Where large values take room while they arrive.
-    room: Room,
+    /// The client whose values these are.
+    connection: Opened,
     arriving: Option<Arriving>,
     ended: bool,
     /// The body ended before its end: what was not said is no empty request.
@@ -50,7 +51,7 @@ pub(super) struct Values<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Values<B> {
-    pub(super) fn new(body: B, value_bytes_max: usize, room: Room) -> Self {
+    pub(super) fn new(body: B, value_bytes_max: usize, connection: Opened) -> Self {
         let scanner = Scanner::default();
         Self {
             body,
@@ -58,7 +59,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             buffer: BytesMut::new(),
             scanned: 0,
             scanner,
-            room,
+            connection,
             arriving: None,
             ended: false,
             broke_off: false,
@@ -90,7 +91,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             if self.buffer.len() > self.value_bytes_max {
                 self.ended = true;
                 let length = self.buffer.len() + usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
-                self.buffer.clear();
+                self.buffer = BytesMut::new();
                 return Poll::Ready(Taken::TooLong(length));
             }
             if self.ended {
@@ -105,7 +106,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
                     if let Ok(data) = frame.into_data() {
                         self.buffer.extend_from_slice(&data);
                     }
-                    if !Arriving::hold_text(&mut self.arriving, &self.room, self.buffer.capacity()) {
+                    if !Arriving::hold_text(&mut self.arriving, &self.connection, self.buffer.capacity()) {
                         return Poll::Ready(self.refuse(NO_ROOM));
                     }
                 }
@@ -122,8 +123,12 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
     }
 
     fn take(&mut self) -> Taken {
-        self.arriving = None;
         let mut value = self.buffer.split_to(std::mem::take(&mut self.scanned)).freeze();
+        if self.buffer.len() < value.len() {
+            // The rest must not keep the value's buffer alive.
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
+        self.arriving = None;
         self.scanner = Scanner::default();
         let blanks = value.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
         value.advance(blanks);
@@ -132,7 +137,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             self.buffer.clear();
             return Taken::TooLong(value.len());
         }
-        Taken::Value(value)
+        self.connection.keep_request(value).map_or_else(|| self.refuse(NO_ROOM), Taken::Value)
     }
 
     fn at_end(&mut self) -> Taken {
@@ -249,8 +254,8 @@ mod tests {
         }
     }
 
-    fn room() -> Room {
-        Room::new(&Loads::new(), 1)
+    fn room() -> Opened {
+        Loads::new().unattributed()
     }
 
     fn value(text: &'static str) -> Taken {

@@ -9,7 +9,7 @@
 mod fuzz;
 
 use super::answer;
-use crate::api::{ClientSurface, Stopping};
+use crate::request::{Gate, Origin, Stopping};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -24,9 +24,9 @@ use http_body::{Body, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use quorate_net::grpc::body::{Duplex, ReplyBody};
 use quorate_net::load::Opened;
-use quorate_net::method::Kind;
 use quorate_net::reply::refusal;
 use quorate_net::routes;
+use quorate_proto::method::Kind;
 use ring::digest;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -67,8 +67,8 @@ fn lists(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 
 /// Answers a request that [asks](is_asked_for) for a WebSocket under a path of the gateway.
 pub(crate) fn open<B: Body>(
-    surface: &Arc<ClientSurface>,
-    number: u32,
+    gate: &Arc<Gate>,
+    origin: Origin,
     path: &str,
     request: &Request<B>,
     stopping: Stopping,
@@ -85,9 +85,9 @@ pub(crate) fn open<B: Body>(
     let mut asked = Request::new(());
     *asked.method_mut() = Method::POST;
     *asked.headers_mut() = headers_of_call(request.headers());
-    let (surface, path) = (surface.clone(), path.to_owned());
+    let (gate, path) = (gate.clone(), path.to_owned());
     let mut response = Response::new(ReplyBody::Switched(Box::new(move |connection| {
-        Box::pin(converse(surface, number, path, asked, stopping, connection))
+        Box::pin(converse(gate, origin, path, asked, stopping, connection))
     })));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
@@ -149,8 +149,8 @@ fn settings() -> WebSocketConfig {
 
 /// Makes the call, until it is answered in full or the client has gone.
 async fn converse(
-    surface: Arc<ClientSurface>,
-    number: u32,
+    gate: Arc<Gate>,
+    origin: Origin,
     path: String,
     asked: Request<()>,
     stopping: Stopping,
@@ -165,9 +165,9 @@ async fn converse(
     let is_too_long = tokio::select! {
         is_too_long = hear(&mut messages, said, asks_once) => is_too_long,
         () = async {
-            let response = answer(&surface, number, &path, asked.map(|()| body), stopping).await;
+            let response = answer(&gate, origin.clone(), &path, asked.map(|()| body), stopping).await;
             // Whoever has gone needs no answer.
-            let _ = say(&mut answers, response.into_body(), &surface.loads.connection(number)).await;
+            let _ = say(&mut answers, response.into_body(), &origin.connection).await;
         } => false,
     };
     if is_too_long {
@@ -292,7 +292,7 @@ mod tests {
             let pieces: Vec<Bytes> = text.chunks(size).map(Bytes::copy_from_slice).collect();
             let saying = async {
                 let body = ReplyBody::Text(Box::pin(futures::stream::iter(pieces)));
-                say(&mut answers, body, &Loads::new().connection(1)).await.expect("somebody listens");
+                say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
             };
             let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
             let hearing = async {

@@ -6,7 +6,8 @@
 
 use super::method_not_allowed;
 use super::path::redirect;
-use crate::api::ClientSurface;
+use crate::request::{Freshness, Origin, Request, Stopping};
+use crate::surface::ClientSurface;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -14,9 +15,13 @@ use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
     X_FRAME_OPTIONS,
 };
-use http::{Method, Response};
+use http::{Method, Response, StatusCode};
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::reply::{HTML, JSON, content};
+use quorate_net::json::status_text;
+use quorate_net::reply::{HTML, JSON, content, json};
+use quorate_proto::method::Method as ApiMethod;
+use quorate_store::auth::Act;
+use quorate_text::json::Escapes;
 use ring::digest::{SHA256, digest};
 use std::sync::LazyLock;
 
@@ -70,9 +75,28 @@ pub(super) fn answer(
         "/" if is_browser() => Some(redirect(method, PATH, "")),
         PATH | HISTORY_PATH if !matches!(*method, Method::GET | Method::HEAD) => Some(method_not_allowed(Some("GET"))),
         PATH => Some(page()),
-        HISTORY_PATH => Some(content(JSON, surface.metrics.history.text())),
         _ => None,
     }
+}
+
+/// Answers a request for the member's measurements; `None`: it is another request. They need the same right as its status.
+pub(super) fn history<'a, B>(
+    surface: &'a ClientSurface,
+    origin: Origin,
+    asked: &http::Request<B>,
+    path: &str,
+    stopping: Stopping,
+) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
+    if path != HISTORY_PATH || !surface.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
+        return None;
+    }
+    let request = Request::new(&surface.gate, origin, asked.headers(), false, stopping);
+    Some(async move {
+        match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
+            Ok(_) => content(JSON, surface.metrics.history.text()),
+            Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
+        }
+    })
 }
 
 fn page() -> Response<ReplyBody> {

@@ -2,14 +2,14 @@
 //!
 //! The invariant: no page shows a key, a value, a password or the command line.
 
-use crate::api::ClientSurface;
 use crate::process;
+use crate::surface::ClientSurface;
 use http::Response;
 use http::header::HeaderValue;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Code;
-use quorate_net::method::Method;
 use quorate_net::reply::{HTML, content};
+use quorate_proto::method::Method;
 use serde_json::json;
 use std::fmt::Write;
 

@@ -1,8 +1,8 @@
 //! Whether this member serves: `/health`, `/livez`, `/readyz`.
 
-use crate::api::ClientSurface;
 use crate::api::maintenance::alarm_text;
 use crate::http::parameters;
+use crate::surface::ClientSurface;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use quorate_member::board::CallError;

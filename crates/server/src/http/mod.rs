@@ -8,24 +8,29 @@ mod path;
 pub(crate) mod profiles;
 pub(crate) mod watching;
 
-use crate::api::{ClientSurface, Stopping};
-
 use crate::gateway::{self, socket};
+use crate::request::{Door, Origin, Stopping};
+use crate::surface::ClientSurface;
 use crate::{metrics_page, v2};
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
+use http_body::Body;
 use quorate_net::connection::{ConnectionInfo, Sent};
 use quorate_net::grpc::body::{Answering, ReplyBody};
 use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
 use quorate_net::routes::{self, asked_path};
+use quorate_net::turns;
 use std::future::ready;
 use std::io::Read;
 use std::sync::Arc;
 
 const METRICS_TEXT: HeaderValue =
     HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8; escaping=underscores");
+
+/// A byte of a page takes so many times as long to make as one of an answer, and up to ten times more if it is compressed.
+const PAGE_FACTOR: u64 = 32;
 
 /// Answers a request that is not gRPC.
 pub(crate) fn answer(
@@ -49,11 +54,11 @@ pub(crate) fn answer(
     }
     let surface = surface.clone();
     if surface.http.v2 && v2::is_v2(request.uri().path()) {
-        let (number, common_name) = (info.number, info.common_name.clone());
-        return Box::pin(async move { opened(v2::answer(&surface, number, common_name, request, stopping).await) });
+        let origin = Origin::new(Door::V2, info);
+        return Box::pin(async move { opened(v2::answer(&surface.gate, origin, request, stopping).await) });
     }
-    let connection = info.number;
-    Box::pin(async move { opened(route(&surface, connection, request, stopping).await) })
+    let origin = Origin::new(Door::Page, info);
+    Box::pin(async move { opened(route(&surface, origin, request, stopping).await) })
 }
 
 /// Why a request is not answered at all, if it is not.
@@ -75,7 +80,7 @@ fn refuse<B>(surface: &ClientSurface, info: &ConnectionInfo, request: &Request<B
 
 async fn route(
     surface: &Arc<ClientSurface>,
-    connection: u32,
+    origin: Origin,
     request: Request<Sent>,
     stopping: Stopping,
 ) -> Response<ReplyBody> {
@@ -97,11 +102,19 @@ async fn route(
             if request.headers().contains_key(ORIGIN) && surface.http.opened_to(request.headers()).is_none() {
                 return refusal(StatusCode::FORBIDDEN, "Forbidden\n");
             }
-            return socket::open(surface, connection, &path, &request, stopping);
+            return socket::open(&surface.gate, Origin { door: Door::WebSocket, ..origin }, &path, &request, stopping);
         }
-        return gateway::answer(surface, connection, &path, request, stopping).await;
+        return gateway::answer(&surface.gate, Origin { door: Door::Json, ..origin }, &path, request, stopping).await;
     }
-    page(surface, request.method(), request.headers(), &path, query).await
+
+    // The metrics take a millisecond, and anybody may ask for them.
+    turns::next(origin.connection.number()).await;
+    let response = match dashboard::history(surface, origin, &request, &path, stopping) {
+        Some(history) => history.await,
+        None => page(surface, request.method(), request.headers(), &path, query).await,
+    };
+    turns::made(PAGE_FACTOR * response.body().size_hint().lower());
+    response
 }
 
 async fn page(

@@ -2,8 +2,8 @@
 //!
 //! The invariant: however many connect here, the client port keeps its own room.
 
-use crate::api::ClientSurface;
 use crate::http::answer_watching;
+use crate::surface::ClientSurface;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use quorate_net::client_threads::ClientThreads;

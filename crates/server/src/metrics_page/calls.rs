@@ -1,11 +1,11 @@
 //! What clients' calls came to.
 
 use super::by_success;
-use crate::api::ClientSurface;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_member::metrics::{Metrics, StreamFailure};
 use quorate_net::grpc::status::Code;
-use quorate_net::method::Method;
+use quorate_proto::method::Method;
 
 pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
     let metrics = &surface.metrics;

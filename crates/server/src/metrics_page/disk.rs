@@ -1,6 +1,6 @@
 //! How long the disk takes.
 
-use crate::api::ClientSurface;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::exposition::Exposition;
 
 pub(super) fn disk(out: &mut Exposition, surface: &ClientSurface) {

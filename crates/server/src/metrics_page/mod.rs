@@ -8,9 +8,9 @@ mod process;
 mod store;
 
 pub(crate) use calls::method_labels;
-pub(crate) use process::figures;
+pub(crate) use process::{client_memory, figures};
 
-use crate::api::ClientSurface;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::Histogram;
 use quorate_member::metrics::exposition::Exposition;
 

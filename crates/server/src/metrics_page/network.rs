@@ -1,6 +1,6 @@
 //! Traffic with the other members.
 
-use crate::api::ClientSurface;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_member::metrics::{Counter, PeerCounters, Transfers};
 use std::sync::Arc;

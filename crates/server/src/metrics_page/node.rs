@@ -1,7 +1,7 @@
 //! What consensus says of itself, and what this member is.
 
 use super::by_success;
-use crate::api::ClientSurface;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::version;
 use quorate_net::version::major_minor;

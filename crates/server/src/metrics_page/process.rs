@@ -1,13 +1,22 @@
 //! What the operating system and the runtime say of the process.
 
-use crate::api::ClientSurface;
 use crate::process as system;
+use crate::surface::ClientSurface;
 use quorate_member::logging;
 use quorate_member::metrics::exposition::{Exposition, label};
+use quorate_net::load::{Loads, What};
 
 pub(super) fn process(out: &mut Exposition, surface: &ClientSurface) {
     figures(out, surface.threads.tasks());
+    client_memory(out, &surface.loads);
     counted(out, surface);
+}
+
+/// The memory that clients make a member or proxy hold.
+pub(crate) fn client_memory(out: &mut Exposition, loads: &Loads) {
+    let kinds = [("requests", What::Requests), ("watchers", What::Watchers), ("answers", What::Answers)];
+    out.gauge("quorate_client_memory_bytes", "Memory that is held for clients and counts against a limit.")
+        .show_each(kinds.map(|(name, what)| (label("kind", name), loads.taken(what) as u64)));
 }
 
 /// What any process of this program can say of itself. `tasks`: those of its clients' threads.

@@ -1,9 +1,12 @@
 //! What the store says of itself.
 
-use crate::api::ClientSurface;
 use crate::api::maintenance::shown_size;
+use crate::surface::ClientSurface;
 use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_store::feature_level::FeatureLevel;
+use quorate_store::reader::StoreReader;
+use ring::digest::{SHA256, digest};
 use std::time::Instant;
 
 pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
@@ -77,7 +80,7 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
         .show(stats.put_bytes);
     out.gauge("quorate_leases", "Leases that exist.").show(stats.leases);
     out.gauge("quorate_state_digest", "Digest of the applied state, equal on all members at one applied index.")
-        .show(stats.digest);
+        .show(shown_digest(surface.backend.reader(), stats.digest));
     let reader = surface.backend.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
@@ -111,4 +114,14 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     .show(u64::from(reader.compacted_revision() < reader.compact_revision()));
     out.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted.")
         .show(stats.versions_compacted);
+}
+
+/// The digest as a caller without a user may see it. Two plain digests in a row give away the checksum of the value in between.
+/// Older releases show the plain one, so it stays while they may be members.
+fn shown_digest(reader: &StoreReader, plain: u64) -> u64 {
+    if !reader.auth_enabled() || reader.feature_level() < FeatureLevel::V0_3 {
+        return plain;
+    }
+    let hashed = digest(&SHA256, &plain.to_be_bytes());
+    u64::from_be_bytes(*hashed.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }

@@ -1,16 +1,13 @@
-//! Where users and roles of the v2 API are kept: as in etcd, as documents in the replicated tree beside the keys.
+//! Changes of users and roles of the v2 API: the order of their steps.
 //!
-//! Owns their paths and the order of the steps of a change. Invariant: a document is replaced only as the one that the
-//! change was made from, so that no grant or revocation of somebody else is lost.
+//! Invariant: a document is replaced only as the one that the change was made from, so that no grant or revocation of somebody else
+//! is lost.
 
-use super::account::{GUEST, Malformed, ROOT, Refused, Role, User};
-use super::now_ns;
-use crate::api::ClientSurface;
-use crate::auth::PasswordError;
+use crate::request::Authorized;
+use crate::v2_accounts::documents::{GUEST, ROOT, Refused, Role, User};
+use crate::v2_accounts::{Document, Failure, Lookup, now_ns, refused};
 use bytes::Bytes;
 use quorate_member::board::CallError;
-use quorate_net::grpc::status::Status;
-use quorate_net::shares::NO_CONNECTION;
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::v2_change::Method;
 use quorate_store::v2::{Code, Fault, SECURITY};
@@ -18,151 +15,24 @@ use quorate_store::v2::{Code, Fault, SECURITY};
 /// How often a change is begun anew because somebody else changed the same document.
 const CHANGES_MAX: usize = 8;
 
-/// Why there is no answer.
-#[derive(Debug)]
-pub(super) enum Failure {
-    /// A request that is malformed, with a text that is its page's own.
-    Request(&'static str),
-    /// Told as `auth: …` with a status.
-    Refused(u16, String),
-    /// The tree's.
-    Fault(Fault),
-    /// Of this member, the cluster or the threads that hash passwords, or a stored document that cannot be read.
-    Internal(String),
-}
-
-impl From<Refused> for Failure {
-    fn from((status, text): Refused) -> Self {
-        Self::Refused(status, text)
-    }
-}
-
-impl From<CallError> for Failure {
-    fn from(error: CallError) -> Self {
-        Self::Internal(Status::from(error).message.into_owned())
-    }
-}
-
-impl From<PasswordError> for Failure {
-    fn from(error: PasswordError) -> Self {
-        Self::Internal(error.to_string())
-    }
-}
-
-fn refused(status: u16, text: String) -> Failure {
-    Failure::Refused(status, text)
-}
-
-/// The two kinds of documents.
-trait Document: Sized {
-    /// What messages call it.
-    const NOUN: &str;
-    /// The directory of all documents of the kind.
-    const FOLDER: &[u8];
-
-    fn from_stored(text: &[u8]) -> Result<Self, Malformed>;
-    fn to_stored(&self) -> String;
-
-    /// A document's path; `None` for what is no name, so that none leads elsewhere.
-    fn path(name: &str) -> Option<Bytes> {
-        let is_name = !name.is_empty() && name != "." && name != ".." && !name.contains('/');
-        is_name.then(|| [Self::FOLDER, b"/", name.as_bytes()].concat().into())
-    }
-}
-
-impl Document for User {
-    const NOUN: &str = "User";
-    const FOLDER: &[u8] = b"/2/users";
-
-    fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
-        Self::read(text).map(Self::with_root_role)
-    }
-
-    fn to_stored(&self) -> String {
-        self.text(true)
-    }
-}
-
-impl Document for Role {
-    const NOUN: &str = "Role";
-    const FOLDER: &[u8] = b"/2/roles";
-
-    fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
-        Self::read(text)
-    }
-
-    fn to_stored(&self) -> String {
-        self.text()
-    }
-}
-
-/// Users and roles, as this member knows them.
+/// Changes users and roles for a caller.
 #[derive(Clone, Copy)]
-pub(super) struct Accounts<'a>(pub(super) &'a ClientSurface);
+pub(super) struct Accounts<'a>(pub(super) &'a Authorized);
 
-impl Accounts<'_> {
-    /// Whether auth is on.
-    pub(super) fn enabled(self) -> bool {
-        self.0.backend.reader().v2_value(b"/2/enabled").is_some_and(|text| &text[..] == b"true")
-    }
-
-    /// A file's content and index.
-    fn file(self, path: &[u8]) -> Option<(Bytes, u64)> {
-        let (_, found) = self.0.backend.reader().v2_get(path, false, now_ns(&self.0.backend));
-        let image = found.ok()?;
-        Some((image.value?, image.modified_index))
-    }
-
-    fn names(self, folder: &[u8]) -> Vec<String> {
-        let (_, found) = self.0.backend.reader().v2_get(folder, false, now_ns(&self.0.backend));
-        let children = found.map(|image| image.children).unwrap_or_default();
-        let name = |path: &[u8]| String::from_utf8_lossy(&path[folder.len() + 1..]).into_owned();
-        children.iter().map(|child| name(&child.path)).collect()
-    }
-
-    /// Ascending.
-    pub(super) fn users(self) -> Vec<String> {
-        self.names(User::FOLDER)
-    }
-
-    /// Ascending, root's among them.
-    pub(super) fn roles(self) -> Vec<String> {
-        let mut names = self.names(Role::FOLDER);
-        names.push(ROOT.to_owned());
-        names.sort();
-        names
-    }
-
-    /// A document and the index of its last change.
-    fn read<T: Document>(self, name: &str) -> Result<(T, u64), Failure> {
-        let unknown = || refused(404, format!("{} {name} does not exist.", T::NOUN));
-        let (text, index) = T::path(name).and_then(|path| self.file(&path)).ok_or_else(unknown)?;
-        let broken = |Malformed| Failure::Internal(format!("the record of {} {name} cannot be read", T::NOUN));
-        Ok((T::from_stored(&text).map_err(broken)?, index))
-    }
-
-    /// A user; root holds root's role.
-    pub(super) fn user(self, name: &str) -> Result<User, Failure> {
-        Ok(self.read(name)?.0)
-    }
-
-    /// A role; root's is always there.
-    pub(super) fn role(self, name: &str) -> Result<Role, Failure> {
-        if name == ROOT {
-            return Ok(Role::root());
-        }
-        Ok(self.read(name)?.0)
+impl<'a> Accounts<'a> {
+    pub(super) fn lookup(self) -> Lookup<'a> {
+        Lookup(self.0.member())
     }
 
     async fn propose(self, change: V2Change, method: Method) -> Result<(), Failure> {
-        let mut change = V2Change { time_ns: now_ns(&self.0.backend), ..change };
+        let mut change = V2Change { time_ns: now_ns(self.0.member()), ..change };
         change.set_method(method);
-        self.0.change_v2(NO_CONNECTION, Box::new(change)).await?.outcome.map(drop).map_err(Failure::Fault)
+        super::propose(self.0, Box::new(change)).await?.outcome.map(drop).map_err(Failure::Fault)
     }
 
     /// What all documents need: as in etcd four changes that count, before the first one.
     async fn prepare(self) -> Result<(), Failure> {
-        if self.file(b"/2/enabled").is_some() {
+        if self.lookup().file(b"/2/enabled").is_some() {
             return Ok(());
         }
         for path in [SECURITY, User::FOLDER, Role::FOLDER, b"/2/enabled"] {
@@ -195,7 +65,7 @@ impl Accounts<'_> {
     /// Replaces a document with what `merge` makes of it, and begins again if the document changed meanwhile.
     async fn update<T: Document>(self, name: &str, merge: impl Fn(&T) -> Result<T, Refused>) -> Result<T, Failure> {
         for _ in 0..CHANGES_MAX {
-            let (old, prev_index) = self.read(name)?;
+            let (old, prev_index) = self.lookup().read(name)?;
             let new = merge(&old)?;
             self.prepare().await?;
             let (path, value) = (T::path(name).unwrap_or_default(), new.to_stored().into());
@@ -225,7 +95,7 @@ impl Accounts<'_> {
         if user.password.is_empty() {
             return Err(refused(400, format!("Cannot create user {} with an empty password", user.name)));
         }
-        user.password = self.0.authenticator.passwords.hash(user.password).await?;
+        user.password = self.0.authenticator().passwords.hash(user.password).await?;
         self.create(&user.name, &user).await?;
         tracing::info!("user-name" = user.name, "created a user");
         Ok(user)
@@ -233,8 +103,8 @@ impl Accounts<'_> {
 
     /// Makes a user or, when there is one of that name, changes it: the user, and whether it was made.
     pub(super) async fn create_or_update_user(self, user: User) -> Result<(User, bool), Failure> {
-        self.0.backend.read_barrier().await?;
-        match self.user(&user.name) {
+        self.0.member().read_barrier().await?;
+        match self.lookup().user(&user.name) {
             Ok(_) => Ok((self.update_user(user).await?, false)),
             Err(_) => Ok((self.create_user(user).await?, true)),
         }
@@ -242,11 +112,11 @@ impl Accounts<'_> {
 
     /// Grants, revokes, and sets another password.
     pub(super) async fn update_user(self, request: User) -> Result<User, Failure> {
-        self.0.backend.read_barrier().await?;
-        self.user(&request.name)?;
+        self.0.member().read_barrier().await?;
+        self.lookup().user(&request.name)?;
         let hash = match request.password.is_empty() {
             true => None,
-            false => Some(self.0.authenticator.passwords.hash(request.password.clone()).await?),
+            false => Some(self.0.authenticator().passwords.hash(request.password.clone()).await?),
         };
         let user = self.update(&request.name, |old: &User| old.merged(&request, hash.as_deref())).await?;
         tracing::info!("user-name" = user.name, "updated a user");
@@ -255,7 +125,7 @@ impl Accounts<'_> {
 
     /// Removes a user.
     pub(super) async fn delete_user(self, name: &str) -> Result<(), Failure> {
-        if name == ROOT && self.enabled() {
+        if name == ROOT && self.lookup().enabled() {
             return Err(refused(403, "Cannot delete root user while auth is enabled.".to_owned()));
         }
         self.delete::<User>(name, "does not exist").await?;
@@ -281,7 +151,7 @@ impl Accounts<'_> {
     /// Grants and revokes.
     pub(super) async fn update_role(self, request: &Role) -> Result<Role, Failure> {
         Self::not_root(&request.name)?;
-        self.0.backend.read_barrier().await?;
+        self.0.member().read_barrier().await?;
         let role = self.update(&request.name, |old: &Role| old.merged(request)).await?;
         tracing::info!("role-name" = role.name, "updated a new role");
         Ok(role)
@@ -303,14 +173,14 @@ impl Accounts<'_> {
 
     /// Turns auth on; needs a root user, and makes the guest's role unless there is one.
     pub(super) async fn enable(self) -> Result<(), Failure> {
-        if self.enabled() {
+        if self.lookup().enabled() {
             return Err(refused(409, "already enabled".to_owned()));
         }
-        self.0.backend.read_barrier().await?;
-        if self.user(ROOT).is_err() {
+        self.0.member().read_barrier().await?;
+        if self.lookup().user(ROOT).is_err() {
             return Err(refused(409, "No root user available, please create one".to_owned()));
         }
-        if self.role(GUEST).is_err() {
+        if self.lookup().role(GUEST).is_err() {
             tracing::info!("role-name" = GUEST, "no guest role access found; creating default");
             self.create_role(&Role::guest()).await?;
         }
@@ -321,7 +191,7 @@ impl Accounts<'_> {
 
     /// Turns auth off.
     pub(super) async fn disable(self) -> Result<(), Failure> {
-        if !self.enabled() {
+        if !self.lookup().enabled() {
             return Err(refused(409, "already disabled".to_owned()));
         }
         self.set_enabled(false).await?;

@@ -1,12 +1,12 @@
 //! `/v2/auth`: users, roles, and whether they count. Requests judged in etcd's order, and their answers.
 
-use super::account::{Malformed, Patterns, Role, User, is_empty};
-use super::accounts::{Accounts, Failure};
-use super::gate::Asker;
+use super::accounts::Accounts;
 use super::keys::failure as tree_failure;
 use super::members::INTERNAL;
 use super::{check_method, collected, json, message, not_found, set_cluster_id, unauthorized};
-use crate::api::ClientSurface;
+use crate::request::{Authorized, V2Request};
+use crate::v2_accounts::Failure;
+use crate::v2_accounts::documents::{Malformed, Patterns, Role, User, is_empty};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::Sent;
@@ -29,12 +29,7 @@ enum Page<'a> {
 type Told = Result<(StatusCode, String), Failure>;
 
 /// Answers a page; `rest` is what follows `/v2/auth/`.
-pub(super) async fn answer(
-    surface: &ClientSurface,
-    asker: &Asker,
-    request: Request<Sent>,
-    rest: &str,
-) -> Response<ReplyBody> {
+pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, rest: &str) -> Response<ReplyBody> {
     let (kind, name) = rest.split_once('/').unwrap_or((rest, ""));
     let name = name.strip_suffix('/').unwrap_or(name);
     let page = match (kind, name) {
@@ -52,22 +47,20 @@ pub(super) async fn answer(
     if let Some(response) = check_method(request.method(), allowed) {
         return response;
     }
-    let may = match page {
-        Page::Enable => asker.may_change(surface).await,
-        _ => asker.is_root(surface).await,
+    let authorized = match page {
+        Page::Enable => asker.authorize_change().await,
+        _ => asker.authorize_root().await,
     };
-    if !may {
-        return unauthorized();
-    }
+    let Some(call) = &authorized else { return unauthorized() };
     let told = match page {
-        Page::Enable => enable(surface, request.method()).await,
-        Page::Users => users(surface),
-        Page::Roles => roles(surface),
-        Page::User(name) => user(surface, request, name).await,
-        Page::Role(name) => role(surface, request, name).await,
+        Page::Enable => enable(call, request.method()).await,
+        Page::Users => users(call),
+        Page::Roles => roles(call),
+        Page::User(name) => user(call, request, name).await,
+        Page::Role(name) => role(call, request, name).await,
     };
     let mut response = told.map_or_else(refused, |(status, line)| reply::json(status, line));
-    set_cluster_id(surface, &mut response);
+    set_cluster_id(call.gate(), &mut response);
     response
 }
 
@@ -86,10 +79,10 @@ fn refused(failure: Failure) -> Response<ReplyBody> {
     }
 }
 
-async fn enable(surface: &ClientSurface, method: &Method) -> Told {
-    let accounts = Accounts(surface);
+async fn enable(call: &Authorized, method: &Method) -> Told {
+    let accounts = Accounts(call);
     let line = match *method {
-        Method::GET => format!("{{\"enabled\":{}}}\n", accounts.enabled()),
+        Method::GET => format!("{{\"enabled\":{}}}\n", accounts.lookup().enabled()),
         Method::PUT => accounts.enable().await.map(|()| String::new())?,
         _ => accounts.disable().await.map(|()| String::new())?,
     };
@@ -103,43 +96,46 @@ fn user_text(user: &User, roles: &[Role]) -> String {
 }
 
 /// All users with their roles; as in etcd, roles that are not there are left out.
-fn users(surface: &ClientSurface) -> Told {
-    let accounts = Accounts(surface);
+fn users(call: &Authorized) -> Told {
+    let accounts = Accounts(call);
     let mut users = Vec::new();
-    for name in accounts.users() {
-        let user = accounts.user(&name)?;
-        let roles: Vec<Role> = user.roles.iter().flatten().filter_map(|role| accounts.role(role).ok()).collect();
+    for name in accounts.lookup().users() {
+        let user = accounts.lookup().user(&name)?;
+        let roles: Vec<Role> =
+            user.roles.iter().flatten().filter_map(|role| accounts.lookup().role(role).ok()).collect();
         users.push(user_text(&user, &roles));
     }
     let users = if users.is_empty() { "null".to_owned() } else { json::list(users) };
     Ok((StatusCode::OK, format!("{{\"users\":{users}}}\n")))
 }
 
-fn roles(surface: &ClientSurface) -> Told {
-    let accounts = Accounts(surface);
-    let roles: Vec<Role> = accounts.roles().iter().map(|name| accounts.role(name)).collect::<Result<_, _>>()?;
+fn roles(call: &Authorized) -> Told {
+    let accounts = Accounts(call);
+    let roles: Vec<Role> =
+        accounts.lookup().roles().iter().map(|name| accounts.lookup().role(name)).collect::<Result<_, _>>()?;
     Ok((StatusCode::OK, format!("{{\"roles\":{}}}\n", json::list(roles.iter().map(Role::text)))))
 }
 
-async fn body(surface: &ClientSurface, request: Request<Sent>) -> Result<Bytes, Failure> {
-    collected(surface, request.into_body(), BODY_BYTES_MAX).await.map_err(|_| Failure::Request(NO_JSON))
+async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, Failure> {
+    collected(call.connection(), request.into_body(), BODY_BYTES_MAX).await.map_err(|_| Failure::Request(NO_JSON))
 }
 
 const NO_JSON: &str = "Invalid JSON in request body.";
 
-async fn user(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Told {
-    let accounts = Accounts(surface);
+async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Told {
+    let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
-        let user = accounts.user(name)?;
-        let roles: Vec<Role> = user.roles.iter().flatten().map(|role| accounts.role(role)).collect::<Result<_, _>>()?;
+        let user = accounts.lookup().user(name)?;
+        let roles: Vec<Role> =
+            user.roles.iter().flatten().map(|role| accounts.lookup().role(role)).collect::<Result<_, _>>()?;
         return Ok((StatusCode::OK, user_text(&user, &roles) + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_user(name).await?;
         return Ok((StatusCode::OK, String::new()));
     }
-    let asked = User::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
+    let asked = User::read(&body(call, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
         return Err(Failure::Request("User JSON name does not match the name in the URL"));
     }
@@ -157,17 +153,17 @@ async fn user(surface: &ClientSurface, request: Request<Sent>, name: &str) -> To
     Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, user.text(false) + "\n"))
 }
 
-async fn role(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Told {
-    let accounts = Accounts(surface);
+async fn role(call: &Authorized, request: Request<Sent>, name: &str) -> Told {
+    let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
-        return Ok((StatusCode::OK, accounts.role(name)?.text() + "\n"));
+        return Ok((StatusCode::OK, accounts.lookup().role(name)?.text() + "\n"));
     }
     if method == Method::DELETE {
         accounts.delete_role(name).await?;
         return Ok((StatusCode::OK, String::new()));
     }
-    let asked = Role::read(&body(surface, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
+    let asked = Role::read(&body(call, request).await?).map_err(|Malformed| Failure::Request(NO_JSON))?;
     if asked.name != name {
         return Err(Failure::Request("Role JSON name does not match the name in the URL"));
     }

@@ -1,9 +1,9 @@
 //! Documents of the v2 API about users, roles and members, damaged from seeds: no panic, and what is taken is written so that
 //! it is read as the same again. `docs/testing.md` says more.
 
-use super::account::{Role, User};
 use super::members::read_urls;
 use crate::fuzz_mutate::Mutator;
+use crate::v2_accounts::documents::{Role, User};
 use quorate_text::urls::parse as parse_url;
 
 const ROLES: [&str; 3] = [

@@ -1,10 +1,15 @@
 //! Answers of the v2 API as Go writes JSON: the order of the fields, what is left out, and what is escaped.
 
+pub(super) use crate::v2_accounts::json::{list, object, string};
+
 use bytes::Bytes;
 use quorate_store::v2::{Event, Fault, Image, KEYS};
 use quorate_text::json::Escapes;
 use quorate_text::time_text;
 use std::io::Write as _;
+
+/// The largest answer to a read.
+const READ_BYTES_MAX: usize = 384 << 20;
 
 /// A string as etcd 3.4 writes it.
 fn put_string(out: &mut Vec<u8>, text: &[u8]) {
@@ -88,6 +93,23 @@ pub(super) fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
     out
 }
 
+/// The bytes of a node and of all below it at the most. An escape takes up to six bytes.
+fn bytes_max(image: &Image) -> usize {
+    let escapes =
+        |text: &[u8]| text.iter().filter(|byte| !matches!(byte, b' '..=b'~') || b"\"\\<>&".contains(byte)).count();
+    let own = room(image) + 5 * (escapes(&image.path) + image.value.as_deref().map_or(0, escapes));
+    own + image.children.iter().map(bytes_max).sum::<usize>()
+}
+
+/// Whether the answer to a read is small enough to be made in one piece.
+pub(super) fn fits(image: &Image) -> bool {
+    fn plain_bytes(image: &Image) -> usize {
+        room(image) + image.children.iter().map(plain_bytes).sum::<usize>()
+    }
+    let plain = plain_bytes(image);
+    6 * plain <= READ_BYTES_MAX || plain <= READ_BYTES_MAX && bytes_max(image) <= READ_BYTES_MAX
+}
+
 /// The answer to a read.
 pub(super) fn read(image: &Image) -> Vec<u8> {
     let mut out = Vec::with_capacity(room(image));
@@ -112,24 +134,6 @@ pub(super) fn failure(code: u16, text: &str, cause: &[u8], index: u64) -> Vec<u8
 /// A fault's cause as clients see it.
 pub(super) fn cause(fault: &Fault) -> &[u8] {
     shown(&fault.cause)
-}
-
-/// A string, for [`list`] and [`object`]. These three copy their parts, so answers about keys do without them.
-pub(super) fn string(text: &str) -> String {
-    let mut out = Vec::new();
-    put_string(&mut out, text.as_bytes());
-    String::from_utf8(out).expect("JSON is UTF-8")
-}
-
-/// A list of values that are JSON already.
-pub(super) fn list(items: impl IntoIterator<Item = String>) -> String {
-    format!("[{}]", Vec::from_iter(items).join(","))
-}
-
-/// An object of values that are JSON already, in this order. Fields without a value are left out.
-pub(super) fn object<'a>(fields: impl IntoIterator<Item = (&'a str, Option<String>)>) -> String {
-    let fields = fields.into_iter().filter_map(|(name, value)| Some(format!("\"{name}\":{}", value?)));
-    format!("{{{}}}", Vec::from_iter(fields).join(","))
 }
 
 #[cfg(test)]

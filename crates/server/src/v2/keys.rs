@@ -1,10 +1,10 @@
 //! `/v2/keys`: requests judged in etcd's order, and their answers.
 
 use super::form::Form;
-use super::gate::Asker;
 use super::watch::Right;
-use super::{INSUFFICIENT, JSON, Unread, check_method, collected, json, now_ns, set_cluster_id, watch};
-use crate::api::{ClientSurface, Stopping};
+use super::{INSUFFICIENT, JSON, Unread, check_method, collected, json, propose, set_cluster_id, watch};
+use crate::request::{Authorized, V2Request};
+use crate::v2_accounts::now_ns;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
@@ -12,18 +12,22 @@ use http::{Method, Response, StatusCode};
 use quorate_member::board::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
+use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply;
+use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::quoratepb::{V2Change, v2_change};
+use quorate_store::error::Error;
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
 use std::num::NonZeroUsize;
-use std::sync::Arc;
 
 const ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 const PREFIX: &[u8] = b"/v2/keys";
 const NS_PER_S: i64 = 1_000_000_000;
+/// A byte of a form or of JSON takes so many times as long as one of a v3 answer.
+const READING_FACTOR: u64 = 4;
 
 /// A form that is refused: code, message, cause.
 type Refused = (u16, &'static str, String);
@@ -47,62 +51,56 @@ impl Asked {
 }
 
 /// Answers a request; `path` is unescaped and clean.
-pub(super) async fn answer(
-    surface: &Arc<ClientSurface>,
-    asker: &Asker,
-    head: &Parts,
-    body: Sent,
-    path: &[u8],
-    stopping: Stopping,
-) -> Response<ReplyBody> {
+pub(super) async fn answer(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Response<ReplyBody> {
     if let Some(response) = check_method(&head.method, "HEAD,GET,PUT,POST,DELETE") {
         return response;
     }
-    let asked = read(surface, head, body, path).await;
-    let mut response = match asked {
-        Ok(asked) => answer_asked(surface, asker, asked, &path[PREFIX.len()..], stopping).await,
+    let mut response = match read(asker, head, body, path).await {
+        Ok(asked) => answer_asked(asker, asked, &path[PREFIX.len()..]).await,
         Err((code, text, cause)) => refuse(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0),
     };
-    set_cluster_id(surface, &mut response);
+    set_cluster_id(asker.request().gate(), &mut response);
     response
 }
 
-async fn answer_asked(
-    surface: &Arc<ClientSurface>,
-    asker: &Asker,
-    asked: Asked,
-    key: &[u8],
-    stopping: Stopping,
-) -> Response<ReplyBody> {
+async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<ReplyBody> {
     // Rights that change from here on are judged again.
-    let mark = surface.backend.reader().v2_rights_mark();
-    let Some(admitted) = asker.admit(surface, key, asked.is_recursive()).await else {
+    let mark = asker.rights_mark();
+    let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else {
         let text = "The request requires user authentication";
         return refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0);
     };
     match asked {
-        Asked::Read { path, recursive, sorted, quorum } => {
-            answer_read(surface, asker.connection, &path, recursive, sorted, quorum).await
-        }
-        Asked::Watch(spec) => match watch::begin(surface, &spec, Right { admitted, key: key.into(), mark }, stopping) {
-            Ok((index, body)) => success(surface, index, StatusCode::OK, body),
+        Asked::Read { path, recursive, sorted, quorum } => answer_read(&call, &path, recursive, sorted, quorum).await,
+        Asked::Watch(spec) => match watch::begin(&spec, Right { call: call.clone(), key: key.into(), mark }) {
+            Ok((index, body)) => success(&call, index, StatusCode::OK, body),
             Err(fault) => failure(&fault),
         },
-        Asked::Change { change, with_nodes } => answer_change(surface, asker.connection, change, with_nodes).await,
+        Asked::Change { change, with_nodes } => answer_change(&call, change, with_nodes).await,
     }
 }
 
-async fn read(surface: &ClientSurface, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {
+async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {
+    let (request, connection) = (asker.request(), asker.request().connection());
     let invalid_form = |cause: String| (210, "Invalid POST form", cause);
-    let content_type = head.headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
-    let bytes = collected(surface, body, surface.backend.limits().request_bytes_max).await;
+    let bytes = collected(connection, body, request.gate().limits().request_bytes_max).await;
     let bytes = bytes.map_err(|unread| match unread {
         Unread::TooLong => invalid_form("http: POST too large".to_owned()),
         Unread::Refused(status) => invalid_form(status.message.into_owned()),
     })?;
+
+    // The values and the path are copied, and wait with the request for its log-in and its command.
     let query = head.uri.query().unwrap_or("");
+    let sent_bytes = bytes.len() + query.len() + 2 * path.len();
+    if sent_bytes as u64 >= LARGE_BYTES {
+        turns::next(connection.number()).await;
+        turns::made(READING_FACTOR * sent_bytes as u64);
+    }
+    request.keep(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
+
+    let content_type = head.headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
     let form = Form::read(&head.method, content_type.as_deref(), query, &bytes).map_err(invalid_form)?;
-    let now_ns = if head.method == Method::GET { 0 } else { now_ns(&surface.backend) };
+    let now_ns = if head.method == Method::GET { 0 } else { asker.now_ns() };
     ask(&head.method, &form, path, now_ns)
 }
 
@@ -179,26 +177,28 @@ fn invalid(name: &str) -> String {
 }
 
 async fn answer_read(
-    surface: &ClientSurface,
-    connection: u32,
+    call: &Authorized,
     path: &[u8],
     recursive: bool,
     sorted: bool,
     quorum: bool,
 ) -> Response<ReplyBody> {
-    if quorum && let Err(error) = surface.backend.read_barrier().await {
+    if quorum && let Err(error) = call.member().read_barrier().await {
         return call_failure(error);
     }
-    surface.turn(connection, || surface.backend.reader().v2_is_directory(path)).await;
-    let (index, found) = surface.backend.reader().v2_get(path, recursive, now_ns(&surface.backend));
+    turns::next(call.connection().number()).await;
+    let (index, found) = call.reader().v2_get(path, recursive, now_ns(call.member()));
     match found {
+        Ok(image) if !json::fits(&image) => call_failure(Error::AnswerTooLarge.into()),
         Ok(mut image) => {
             if !sorted {
                 turn(&mut image, index);
             }
             let text = json::read(&image);
-            surface.made(text.len());
-            success(surface, index, StatusCode::OK, ReplyBody::Content(text.into()))
+            if text.len() as u64 >= LARGE_BYTES {
+                turns::made(READING_FACTOR * text.len() as u64);
+            }
+            success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
         }
         Err(fault) => failure(&fault),
     }
@@ -215,13 +215,8 @@ fn turn(image: &mut Image, index: u64) {
     image.children.iter_mut().for_each(|child| turn(child, index));
 }
 
-async fn answer_change(
-    surface: &ClientSurface,
-    connection: u32,
-    change: Box<V2Change>,
-    with_nodes: bool,
-) -> Response<ReplyBody> {
-    let answer = match surface.change_v2(connection, change).await {
+async fn answer_change(call: &Authorized, change: Box<V2Change>, with_nodes: bool) -> Response<ReplyBody> {
+    let answer = match propose(call, change).await {
         Ok(answer) => answer,
         Err(error) => return call_failure(error),
     };
@@ -230,13 +225,13 @@ async fn answer_change(
             let status = if event.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
             let is_removal = matches!(event.action, Action::Delete | Action::CompareAndDelete);
             let body = ReplyBody::Content(json::event(&event, with_nodes || is_removal).into());
-            success(surface, event.index(), status, body)
+            success(call, event.index(), status, body)
         }
         Err(fault) => failure(&fault),
     }
 }
 
-fn success(surface: &ClientSurface, index: u64, status: StatusCode, body: ReplyBody) -> Response<ReplyBody> {
+fn success(call: &Authorized, index: u64, status: StatusCode, body: ReplyBody) -> Response<ReplyBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -244,8 +239,8 @@ fn success(surface: &ClientSurface, index: u64, status: StatusCode, body: ReplyB
     headers.reserve(8);
     headers.insert(CONTENT_TYPE, JSON);
     headers.insert(ETCD_INDEX, HeaderValue::from(index));
-    headers.insert(RAFT_INDEX, HeaderValue::from(surface.backend.reader().applied_index()));
-    headers.insert(RAFT_TERM, HeaderValue::from(surface.backend.status().term));
+    headers.insert(RAFT_INDEX, HeaderValue::from(call.reader().applied_index()));
+    headers.insert(RAFT_TERM, HeaderValue::from(call.member().status().term));
     response
 }
 

@@ -1,10 +1,10 @@
 //! `/v2/members` and `/v2/machines`.
 
-use super::account::field;
-use super::gate::Asker;
 use super::{TEXT, Unread, check_method, collected, message, method_not_allowed, set_cluster_id, unauthorized};
-use crate::api::{ClientSurface, cluster};
+use crate::api::cluster;
 use crate::gateway::scan;
+use crate::request::{Authorized, V2Request};
+use crate::v2_accounts::documents::field;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use quorate_net::connection::Sent;
@@ -50,38 +50,31 @@ struct List {
 }
 
 /// `/v2/machines`.
-pub(super) fn machines(surface: &ClientSurface, method: &Method) -> Response<ReplyBody> {
+pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody> {
     if let Some(response) = check_method(method, "GET,HEAD") {
         return response;
     }
-    let members = surface.backend.reader().members();
+    let members = call.reader().members();
     let mut urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
     urls.sort();
     content(TEXT, urls.join(", "))
 }
 
 /// `/v2/members` and below; `name` is what follows, "" for the list.
-pub(super) async fn answer(
-    surface: &ClientSurface,
-    asker: &Asker,
-    request: Request<Sent>,
-    name: &str,
-) -> Response<ReplyBody> {
+pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
     if let Some(response) = check_method(request.method(), "GET,POST,DELETE,PUT") {
         return response;
     }
-    if !asker.may_change(surface).await {
-        return unauthorized();
-    }
+    let Some(call) = &asker.authorize_change().await else { return unauthorized() };
     let answered = match *request.method() {
-        Method::GET => get(surface, name),
-        Method::POST => add(surface, request).await,
+        Method::GET => get(call, name),
+        Method::POST => add(call, request).await,
         _ if name.is_empty() => Ok(method_not_allowed(None)),
-        Method::PUT => update(surface, request, name).await,
-        _ => remove(surface, name).await,
+        Method::PUT => update(call, request, name).await,
+        _ => remove(call, name).await,
     };
     let mut response = answered.unwrap_or_else(|(status, text)| message(status, &text));
-    set_cluster_id(surface, &mut response);
+    set_cluster_id(call.gate(), &mut response);
     response
 }
 
@@ -90,12 +83,12 @@ fn line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
     reply::json(status, serde_json::to_string(document).expect("strings are JSON") + "\n")
 }
 
-fn get(surface: &ClientSurface, name: &str) -> Result<Response<ReplyBody>, Refusal> {
-    let mut members = surface.backend.reader().members().into_iter();
+fn get(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let mut members = call.reader().members().into_iter();
     match name {
         "" => Ok(line(StatusCode::OK, &List { members: members.map(Shown::from).collect() })),
         "leader" => {
-            let leader = surface.backend.status().leader;
+            let leader = call.member().status().leader;
             match members.find(|member| member.id == leader) {
                 Some(member) => Ok(line(StatusCode::OK, &Shown::from(member))),
                 None => Err((StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned())),
@@ -115,28 +108,28 @@ fn no_such_member(name: &str) -> Refusal {
     (StatusCode::NOT_FOUND, format!("No such member: {name}"))
 }
 
-async fn add(surface: &ClientSurface, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
-    let urls = peer_urls(surface, request).await?;
-    let added = cluster::add(surface, urls, cluster::Standing::Voter).await;
+async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
+    let urls = peer_urls(call, request).await?;
+    let added = cluster::add(call, urls, cluster::Standing::Voter).await;
     let (member, _) = added.map_err(|status| refused(0, &status))?;
     Ok(line(StatusCode::CREATED, &Shown::from(member)))
 }
 
-async fn update(surface: &ClientSurface, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
     let id = parse_id(name)?;
-    let urls = peer_urls(surface, request).await?;
-    if surface.backend.reader().is_removed(id) {
+    let urls = peer_urls(call, request).await?;
+    if call.reader().is_removed(id) {
         return Err((StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned()));
     }
-    cluster::update(surface, id, urls).await.map_err(|status| refused(id, &status))?;
+    cluster::update(call, id, urls).await.map_err(|status| refused(id, &status))?;
     Ok(no_content())
 }
 
-async fn remove(surface: &ClientSurface, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+async fn remove(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
     let id = parse_id(name)?;
-    match cluster::remove(surface, id).await {
+    match cluster::remove(call, id).await {
         Ok(_) => Ok(no_content()),
-        Err(_) if surface.backend.reader().is_removed(id) => {
+        Err(_) if call.reader().is_removed(id) => {
             Err((StatusCode::GONE, format!("Member permanently removed: {id:x}")))
         }
         Err(status) => Err(refused(id, &status)),
@@ -165,7 +158,7 @@ fn refused(id: u64, status: &Status) -> Refusal {
 }
 
 /// The URLs that a request's body names.
-async fn peer_urls(surface: &ClientSurface, request: Request<Sent>) -> Result<Vec<String>, Refusal> {
+async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<String>, Refusal> {
     let (parts, body) = request.into_parts();
     let bad = |text: String| (StatusCode::BAD_REQUEST, text);
     let given = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
@@ -178,7 +171,7 @@ async fn peer_urls(surface: &ClientSurface, request: Request<Sent>) -> Result<Ve
         let text = format!("Bad Content-Type {content_type}, accept application/json");
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let body = collected(surface, body, BODY_BYTES_MAX).await.map_err(|unread| match unread {
+    let body = collected(call.connection(), body, BODY_BYTES_MAX).await.map_err(|unread| match unread {
         Unread::TooLong => bad("http: request body too large".to_owned()),
         Unread::Refused(status) => bad(status.message.into_owned()),
     })?;

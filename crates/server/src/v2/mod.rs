@@ -3,13 +3,11 @@
 //! Owns the paths, methods, forms and texts, which are those of etcd 3.4. Does not own the tree (`quorate_store::v2`).
 //! Invariant: a request that is not below `/v2` costs one look at its path.
 
-mod account;
 mod accounts;
 mod auth;
 mod form;
 #[cfg(test)]
 mod fuzz;
-mod gate;
 mod json;
 mod keys;
 mod media;
@@ -17,27 +15,29 @@ mod members;
 mod stats;
 mod watch;
 
-use crate::api::{ClientSurface, Stopping};
+use crate::request::{Authorized, Gate, Origin, Stopping, V2Request};
 use bytes::{Bytes, BytesMut};
 use form::unescape_path;
-use gate::Asker;
 use http::header::HeaderName;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::Limited;
-use quorate_member::backend::Backend;
+use quorate_member::board::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
-use quorate_net::grpc::room::{Arriving, NO_ROOM, Room, TOO_SLOW};
+use quorate_net::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
 use quorate_net::grpc::status::Status;
+use quorate_net::load::Opened;
 use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusal};
-use quorate_store::v2::{clean, clean_url, is_clean};
+use quorate_proto::quoratepb::V2Change;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::outcome::ReplyBody as Applied;
+use quorate_store::v2::{Answer, clean, clean_url, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Instant;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
@@ -46,17 +46,16 @@ pub(crate) fn is_v2(path: &str) -> bool {
     path.starts_with("/v2/") || path.starts_with("//") && clean(path.as_bytes()).starts_with(b"/v2/")
 }
 
-/// Answers a request whose path is below `/v2`, of the connection with that number.
+/// Answers a request whose path is below `/v2`.
 pub(crate) async fn answer(
-    surface: &Arc<ClientSurface>,
-    connection: u32,
-    common_name: Option<Arc<str>>,
+    gate: &Arc<Gate>,
+    origin: Origin,
     request: Request<Sent>,
     stopping: Stopping,
 ) -> Response<ReplyBody> {
     let (head, body) = request.into_parts();
-    let asker = Asker::read(&head.method, &head.headers, connection, common_name);
-    if surface.backend.reader().is_quarantined() {
+    let asker = V2Request::new(gate, origin, &head, stopping);
+    if gate.is_quarantined() {
         return refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster");
     }
     let Some(path) = unescape_path(head.uri.path()) else {
@@ -66,41 +65,45 @@ pub(crate) async fn answer(
         return response;
     }
     if path == b"/v2/keys" || path.starts_with(b"/v2/keys/") {
-        let response = keys::answer(surface, &asker, &head, body, &path, stopping).await;
-        surface.metrics.v2_requests[usize::from(!response.status().is_success())].increment();
+        let response = keys::answer(&asker, &head, body, &path).await;
+        asker.finish(response.status());
         return response;
     }
     match std::str::from_utf8(&path) {
         // In a box, so that the answers about keys are no larger than they need be.
-        Ok(path) => Box::pin(answer_beside_keys(surface, &asker, Request::from_parts(head, body), path)).await,
+        Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
         Err(_) => not_found(),
     }
 }
 
-async fn answer_beside_keys(
-    surface: &Arc<ClientSurface>,
-    asker: &Asker,
-    request: Request<Sent>,
-    path: &str,
-) -> Response<ReplyBody> {
-    match path {
-        "/v2/machines" | "/v2/stats/self" | "/v2/stats/leader" | "/v2/stats/store"
-            if !asker.may_look(surface).await =>
-        {
-            unauthorized()
+async fn answer_beside_keys(asker: &V2Request, request: Request<Sent>, path: &str) -> Response<ReplyBody> {
+    let page = match path {
+        "/v2/machines" => None,
+        "/v2/stats/self" => Some(stats::Page::Own),
+        "/v2/stats/leader" => Some(stats::Page::Leader),
+        "/v2/stats/store" => Some(stats::Page::Store),
+        "/v2/members" => return members::answer(asker, request, "").await,
+        _ => {
+            return match (path.strip_prefix("/v2/members/"), path.strip_prefix("/v2/auth/")) {
+                (Some(name), _) => members::answer(asker, request, name).await,
+                (_, Some(rest)) => auth::answer(asker, request, rest).await,
+                _ => not_found(),
+            };
         }
-        "/v2/machines" => members::machines(surface, request.method()),
-        "/v2/members" => members::answer(surface, asker, request, "").await,
-        _ if path.starts_with("/v2/members/") => {
-            members::answer(surface, asker, request, &path["/v2/members/".len()..]).await
-        }
-        "/v2/stats/self" => stats::answer(surface, request.method(), stats::Page::Own),
-        "/v2/stats/leader" => stats::answer(surface, request.method(), stats::Page::Leader),
-        "/v2/stats/store" => stats::answer(surface, request.method(), stats::Page::Store),
-        _ => match path.strip_prefix("/v2/auth/") {
-            Some(rest) => auth::answer(surface, asker, request, rest).await,
-            None => not_found(),
-        },
+    };
+
+    let Some(call) = asker.authorize_page().await else { return unauthorized() };
+    match page {
+        Some(page) => stats::answer(&call, request.method(), page),
+        None => members::machines(&call, request.method()),
+    }
+}
+
+/// Replicates a change of the tree.
+async fn propose(call: &Authorized, change: Box<V2Change>) -> Result<Answer, CallError> {
+    match call.propose(Operation::V2Change(change)).await?.body {
+        Applied::V2(answer) => Ok(*answer),
+        _ => Err(CallError::TimedOut),
     }
 }
 
@@ -112,20 +115,20 @@ enum Unread {
     Refused(Status),
 }
 
-/// A request's body of so many bytes at the most.
-async fn collected(surface: &ClientSurface, mut body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+/// A request's body of so many bytes at the most. It is counted until it is dropped.
+async fn collected(connection: &Opened, mut body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
     match &mut body {
         Sent::Whole(bytes) if bytes.len() > bytes_max => Err(Unread::TooLong),
         Sent::Whole(bytes) => Ok(std::mem::take(bytes)),
         // In a box: most requests are whole, and do not pay for the room that this takes.
-        Sent::Arriving { connection, .. } => {
-            let room = Room::new(&surface.loads, *connection);
-            Box::pin(collect(room, body, bytes_max)).await
+        Sent::Arriving { .. } => {
+            let bytes = Box::pin(collect(connection, body, bytes_max)).await?;
+            connection.keep_request(bytes).ok_or(Unread::Refused(NO_ROOM))
         }
     }
 }
 
-async fn collect(room: Room, body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+async fn collect(connection: &Opened, body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
     let mut body = Limited::new(body, bytes_max);
     let (mut bytes, mut arriving) = (BytesMut::new(), None::<Arriving>);
     loop {
@@ -137,7 +140,7 @@ async fn collect(room: Room, body: Sent, bytes_max: usize) -> Result<Bytes, Unre
         if let Ok(data) = frame.map_err(|_| Unread::TooLong)?.into_data() {
             bytes.extend_from_slice(&data);
         }
-        if !Arriving::hold_text(&mut arriving, &room, bytes.capacity()) {
+        if !Arriving::hold_text(&mut arriving, connection, bytes.capacity()) {
             return Err(Unread::Refused(NO_ROOM));
         }
     }
@@ -173,13 +176,8 @@ fn unauthorized() -> Response<ReplyBody> {
     message(StatusCode::UNAUTHORIZED, INSUFFICIENT)
 }
 
-fn set_cluster_id(surface: &ClientSurface, response: &mut Response<ReplyBody>) {
-    response.headers_mut().insert(CLUSTER_ID, surface.cluster_id_text.clone());
-}
-
-/// The clock that times to live are counted by, ns since 1970.
-fn now_ns(backend: &Backend) -> i64 {
-    backend.cluster_clock().v2_ns(Instant::now())
+fn set_cluster_id(gate: &Gate, response: &mut Response<ReplyBody>) {
+    response.headers_mut().insert(CLUSTER_ID, gate.cluster_id_text.clone());
 }
 
 #[cfg(test)]
@@ -192,9 +190,8 @@ mod tests {
         fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }
-        let whole = bytes(|surface: &'static Arc<ClientSurface>, name, request, stopping| {
-            answer(surface, 1, name, request, stopping)
-        });
+        let whole =
+            bytes(|gate: &'static Arc<Gate>, origin, request, stopping| answer(gate, origin, request, stopping));
         assert!(whole <= 1_280, "{whole} bytes");
     }
 }

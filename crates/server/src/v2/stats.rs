@@ -1,7 +1,7 @@
 //! `/v2/stats`: what a member counts. A follower's latency is that of the probes that members send each other.
 
 use super::{JSON, check_method, json, message, set_cluster_id};
-use crate::api::ClientSurface;
+use crate::request::Authorized;
 use http::{Method, Response, StatusCode};
 use quorate_member::metrics::Rate;
 use quorate_net::grpc::body::ReplyBody;
@@ -23,28 +23,28 @@ pub(super) enum Page {
 const NO_MINIMUM: f64 = 9_223_372_036_854_775_808.0;
 
 /// Answers a page.
-pub(super) fn answer(surface: &ClientSurface, method: &Method, page: Page) -> Response<ReplyBody> {
+pub(super) fn answer(call: &Authorized, method: &Method, page: Page) -> Response<ReplyBody> {
     if let Some(response) = check_method(method, "GET") {
         return response;
     }
     let text = match page {
-        Page::Own => own(surface),
-        Page::Store => store(surface),
+        Page::Own => own(call),
+        Page::Store => store(call),
         Page::Leader => {
-            let status = surface.backend.status();
+            let status = call.member().status();
             if status.leader != status.id {
                 let mut response = message(StatusCode::FORBIDDEN, "not current leader");
-                set_cluster_id(surface, &mut response);
+                set_cluster_id(call.gate(), &mut response);
                 return response;
             }
-            leader(surface)
+            leader(call)
         }
     };
     content(JSON, text)
 }
 
-fn own(surface: &ClientSurface) -> String {
-    let (identity, status, metrics) = (surface.backend.identity(), surface.backend.status(), &surface.metrics);
+fn own(call: &Authorized) -> String {
+    let (identity, status, metrics) = (call.member().identity(), call.member().status(), &call.gate().metrics);
     metrics.look(status.leader);
     let view = metrics.own_view.lock();
     let state = if status.leader == status.id { "StateLeader" } else { "StateFollower" };
@@ -73,13 +73,13 @@ fn own(surface: &ClientSurface) -> String {
     )
 }
 
-fn leader(surface: &ClientSurface) -> String {
-    let own = surface.backend.identity().member_id;
+fn leader(call: &Authorized) -> String {
+    let own = call.member().identity().member_id;
     let mut text = format!("{{\"leader\":\"{own:x}\",\"followers\":{{");
-    let followers = surface.backend.reader().members().into_iter().filter(|member| member.id != own);
+    let followers = call.reader().members().into_iter().filter(|member| member.id != own);
     for (position, member) in followers.enumerate() {
         let comma = if position > 0 { "," } else { "" };
-        let counters = surface.metrics.peer(member.id);
+        let counters = call.gate().metrics.peer(member.id);
         let trips = *counters.round_trips.lock();
         // What etcd shows before the first.
         let minimum = if trips.count == 0 { NO_MINIMUM } else { trips.minimum_ms };
@@ -99,8 +99,8 @@ fn leader(surface: &ClientSurface) -> String {
     text + "}}"
 }
 
-fn store(surface: &ClientSurface) -> String {
-    let counts = surface.backend.reader().v2_stats();
+fn store(call: &Authorized) -> String {
+    let counts = call.reader().v2_stats();
     let fields = [
         ("getsSuccess", counts.gets_success),
         ("getsFail", counts.gets_fail),

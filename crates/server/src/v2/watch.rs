@@ -2,19 +2,24 @@
 //!
 //! Invariant: nobody is sent an event that happened after he lost the right to it. Etcd looks at rights once, as the watch begins.
 
-use super::gate::Admitted;
 use super::json;
-use crate::api::{ClientSurface, Stopping};
+use crate::request::{Authorized, Stopping};
 use bytes::Bytes;
 use futures::stream;
 use quorate_net::grpc::body::{BrokenOff, ReplyBody};
-use quorate_store::v2::{Fault, Taken, WatchSpec, Watcher};
+use quorate_net::load::{Held, What};
+use quorate_net::shares::Need;
+use quorate_store::v2::{Code, Fault, Taken, WatchSpec, Watcher};
 use std::sync::Arc;
 use tokio::sync::Notify;
 
+/// The memory of a watcher beside its path, and how often the path is kept.
+const WATCHER_BYTES: usize = 1 << 10;
+const PATH_COPIES: usize = 3;
+
 /// Whom a watch was let through for, and what it is about.
 pub(super) struct Right {
-    pub(super) admitted: Admitted,
+    pub(super) call: Authorized,
     /// Without the tree's first part.
     pub(super) key: Box<[u8]>,
     /// [`quorate_store::reader::StoreReader::v2_rights_mark`] as of which it was judged last.
@@ -22,27 +27,30 @@ pub(super) struct Right {
 }
 
 struct Waiting {
-    surface: Arc<ClientSurface>,
     right: Right,
     recursive: bool,
     watcher: Watcher,
     woken: Arc<Notify>,
     stopping: Stopping,
+    _held: Held,
 }
 
 /// Begins to watch: the tree's index, and the body that ends with the watcher, or breaks off when the server
 /// stops: clients then ask another member, and would take an end for an answer without an event.
-pub(super) fn begin(
-    surface: &Arc<ClientSurface>,
-    spec: &WatchSpec,
-    right: Right,
-    stopping: Stopping,
-) -> Result<(u64, ReplyBody), Fault> {
+pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), Fault> {
+    let call = &right.call;
+    let bytes = WATCHER_BYTES + PATH_COPIES * spec.path.len();
+    let Some(_held) = call.connection().take(What::Watchers, bytes, || Need::Ordinary) else {
+        let (cause, index) = (b"too many watchers".to_vec(), call.reader().v2_index());
+        return Err(Fault { code: Code::TooManyWatchers, cause, index });
+    };
+
+    let stopping = call.request().stopping();
     let woken = Arc::new(Notify::new());
     let wake = woken.clone();
-    let watcher = surface.backend.reader().v2_watch(spec, Box::new(move || wake.notify_one()))?;
+    let watcher = call.reader().v2_watch(spec, Box::new(move || wake.notify_one()))?;
     let index = watcher.index;
-    let waiting = Waiting { surface: surface.clone(), right, recursive: spec.recursive, watcher, woken, stopping };
+    let waiting = Waiting { right, recursive: spec.recursive, watcher, woken, stopping, _held };
     let lines = stream::unfold(waiting, |mut waiting| async move {
         let line = waiting.next().await?;
         Some((line, waiting))
@@ -53,12 +61,12 @@ pub(super) fn begin(
 impl Waiting {
     /// To be asked behind the taking of an event: what was written after a right went is not sent.
     fn may_go_on(&mut self) -> bool {
-        let mark = self.surface.backend.reader().v2_rights_mark();
+        let mark = self.right.call.reader().v2_rights_mark();
         if mark == self.right.mark {
             return true;
         }
         self.right.mark = mark;
-        self.right.admitted.may_go_on(&self.surface, &self.right.key, self.recursive)
+        self.right.call.may_go_on_watching(&self.right.key, self.recursive)
     }
 
     async fn next(&mut self) -> Option<Result<Bytes, BrokenOff>> {

@@ -7,7 +7,7 @@ fn put(key: &'static str, value: &'static str, lease: i64) -> Operation {
 }
 
 fn apply(model: &mut Model, operation: Operation) -> Result<(i64, Body), Error> {
-    model.apply(&Command { id: 1, operation: Some(operation), caller: None }, 1)
+    model.apply(&Command { id: 1, operation: Some(operation), caller: None, allowance: None }, 1)
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Backups {
 }
 
 fn command(operation: Operation) -> Input {
-    Input::Propose(vec![Command { id: 0, operation: Some(operation), caller: None }])
+    Input::Propose(vec![Command { id: 0, operation: Some(operation), caller: None, allowance: None }])
 }
 
 impl World {

@@ -63,7 +63,12 @@ impl World {
         self.trace.say(self.now_us, || format!("member {} differs from {index} on", member + 1));
         let mut batch = CommandBatch::decode(batch).expect("the log holds batches");
         let change = V2Change { path: Bytes::from_static(STRAY), ..V2Change::default() };
-        batch.commands.push(Command { id: 0, operation: Some(Operation::V2Change(Box::new(change))), caller: None });
+        batch.commands.push(Command {
+            id: 0,
+            operation: Some(Operation::V2Change(Box::new(change))),
+            caller: None,
+            allowance: None,
+        });
         batch.encode_to_vec().into()
     }
 

@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{ClusterVersionSet, Command};
 use quorate_store::auth::cluster_caller;
 use quorate_store::downgrade::{MinorVersion, next_version};
-use quorate_store::quota::{LEASE_BYTES, Quota, put_bytes, txn_bytes};
+use quorate_store::quota::{Quota, stored_bytes};
 
 /// The version that every simulated member has.
 pub(super) const VERSION: &str = "3.7.0";
@@ -26,28 +26,19 @@ pub(super) fn draw_quota(seed: u64) -> Quota {
     Quota { bytes: *Random::new(seed ^ 0x7175_6f74_0000_0000).pick(&[0, 4_000, 12_000, 40_000]) }
 }
 
-fn growth_bytes(operation: &Operation) -> u64 {
-    match operation {
-        Operation::Put(request) => put_bytes(request),
-        Operation::Txn(request) => txn_bytes(request),
-        Operation::LeaseGrant(_) => LEASE_BYTES,
-        _ => 0,
-    }
-}
-
 impl World {
     /// A command is at the door: it goes on at once, a little later, or not at all.
     pub(super) fn admit(&mut self, call: usize, member: usize) {
         let Request::Command(operation) = &self.calls[call].request else { unreachable!("only commands come here") };
-        let bytes = growth_bytes(operation);
+        let bytes = stored_bytes(operation);
         if bytes == 0 || self.quota.bytes == 0 || self.options.plant == Some(Plant::IgnoreQuota) {
             self.planted += u64::from(self.options.plant == Some(Plant::IgnoreQuota));
             return self.admitted(call, member);
         }
-        let (quota, now_ms) = (self.quota, self.machines[member].clock_ms(self.now_us));
+        let quota = self.quota;
         let process = self.machines[member].process.as_mut().expect("the caller looked");
         let live_bytes = process.reader.live_bytes();
-        match process.admission.let_through(bytes, quota, now_ms, live_bytes) {
+        match quota.fits(live_bytes, bytes).then_some(live_bytes + bytes) {
             Some(used_bytes) if quota.delay_ms(used_bytes) > 0 => {
                 let life = self.machines[member].life;
                 self.after(quota.delay_ms(used_bytes) * 1_000, Event::Admitted { member, life, call });
@@ -66,7 +57,7 @@ impl World {
     }
 
     fn say_for_cluster(&mut self, member: usize, operation: Operation) {
-        let command = Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()) };
+        let command = Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()), allowance: None };
         self.tell(member, Input::Propose(vec![command]));
     }
 

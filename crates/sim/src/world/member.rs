@@ -23,7 +23,6 @@ use quorate_store::auth::AuthView;
 use quorate_store::checkpoint::CheckpointWriting;
 use quorate_store::error::DiskError;
 use quorate_store::home::Received;
-use quorate_store::quota::Admission;
 use quorate_store::reader::StoreReader;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, BuiltSnapshot, Store, StoreConfig};
@@ -73,7 +72,6 @@ pub(super) struct Process {
     pub(super) incoming: Option<(u64, quorate_store::home::SnapshotSink)>,
     pub(super) status: NodeStatus,
     pub(super) ticks: u64,
-    pub(super) admission: Admission,
     /// Where the other members are reached, as far as this one knows.
     pub(super) ways: BTreeMap<u64, Addresses<String>>,
     /// Its part in the backup.
@@ -231,7 +229,6 @@ impl World {
             installing: None,
             incoming: None,
             ticks: 0,
-            admission: Admission::default(),
             ways: BTreeMap::new(),
             shipper,
             accounts_at_start,

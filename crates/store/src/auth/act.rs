@@ -4,6 +4,7 @@ use crate::v2;
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quorate_proto::method::Method;
 use quorate_proto::quoratepb::CommandBatch;
 use quorate_proto::quoratepb::command::Operation;
 
@@ -42,13 +43,11 @@ pub enum Act<'a> {
     },
     /// LeaseLeases.
     LeaseLeases,
-    /// Lock and Campaign: a key of one's own below the prefix, and waiting for those before it.
+    /// Lock and Campaign: a key of one's own below the name, and waiting for those before it.
     Contend {
-        /// The name with its slash.
-        prefix: &'a [u8],
-        /// The own key.
-        key: &'a [u8],
-        /// The lease that it hangs on.
+        /// The name of the lock or election.
+        name: &'a [u8],
+        /// The lease that the key hangs on; 0: a new one.
         lease: i64,
     },
     /// Unlock of this key.
@@ -62,7 +61,7 @@ pub enum Act<'a> {
     },
     /// Resign from this key.
     Resign(&'a [u8]),
-    /// Leader and Observe of an election: the name with its slash.
+    /// Leader and Observe of the election with this name.
     Observe(&'a [u8]),
     /// Alarm, by its request's action.
     Alarm(i32),
@@ -72,9 +71,8 @@ pub enum Act<'a> {
     UserGet(&'a str),
     /// RoleGet of this role.
     RoleGet(&'a str),
-    /// A call that is judged by its method alone, for example "/etcdserverpb.Maintenance/Snapshot". Of a method whose
-    /// request matters there is an act of its own above; given here it is denied like one that nobody knows.
-    Call(&'a str),
+    /// A call whose method alone decides. A method whose request matters has an act of its own above, and is denied here.
+    Call(Method),
     /// What members do among themselves and no client can ask for.
     Members,
     /// An operation that this release does not know.

@@ -4,17 +4,18 @@
 //! in; what is not recognised is denied.
 
 use super::act::Act;
-use super::calls::{Rule, rule};
 use super::user::User;
 use super::view::AuthView;
 use crate::auth_error::AuthError;
 use crate::key_union::KeyUnion;
 use crate::lease::Leases;
+use crate::queue::Queue;
 use crate::range::prefix_end;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
+use quorate_proto::method::Access;
 use quorate_proto::quoratepb::Caller;
 use std::collections::BTreeSet;
 
@@ -42,11 +43,11 @@ impl AuthView {
         let permitted = match act {
             Act::Members => true,
             Act::Unknown => false,
-            Act::Call(method) => match rule(method) {
-                Some(Rule::Open) => true,
-                Some(Rule::Named) => self.is_named(caller)?,
-                Some(Rule::Root) => self.administrator(caller)?.is_root(),
-                None => false,
+            Act::Call(method) => match method.access() {
+                Access::Public | Access::Anonymous => true,
+                Access::Named => self.is_named(caller)?,
+                Access::Root => self.administrator(caller)?.is_root(),
+                Access::ByRequest => false,
             },
             Act::Alarm(action) if action == AlarmAction::Get as i32 => self.is_named(caller)?,
             Act::Alarm(_) | Act::Compact | Act::AuthChange => self.administrator(caller)?.is_root(),
@@ -154,24 +155,26 @@ impl User {
             Act::DeleteRange(request) => self.deletes(request),
             Act::Txn(request) => self.transacts(request, leases),
             Act::Watch { key, range_end } => self.reads(if key.is_empty() { &[0] } else { key }, range_end),
-            Act::Contend { prefix, key, lease } => {
-                self.reads(prefix, &prefix_end(prefix))
-                    && self.reads(key, &[])
-                    && self.writes(key, &[])
-                    && self.attaches(lease, leases)
+            Act::Contend { name, lease } => {
+                let queue = Queue::new(name);
+                self.reads_queue(&queue) && self.writes(&queue.key(lease), &[]) && self.attaches(lease, leases)
             }
             Act::Unlock(key) => self.writes(key, &[]),
             Act::Proclaim { key, lease } => {
                 self.reads(key, &[]) && self.writes(key, &[]) && self.attaches(lease, leases)
             }
             Act::Resign(key) => self.reads(key, &[]) && self.writes(key, &[]),
-            Act::Observe(prefix) => self.reads(prefix, &prefix_end(prefix)),
+            Act::Observe(name) => self.reads_queue(&Queue::new(name)),
             _ => false,
         }
     }
 
     fn reads(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.read.covers(key, range_end)
+    }
+
+    fn reads_queue(&self, queue: &Queue) -> bool {
+        self.reads(queue.prefix(), &prefix_end(queue.prefix()))
     }
 
     fn writes(&self, key: &[u8], range_end: &[u8]) -> bool {

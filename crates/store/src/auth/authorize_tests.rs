@@ -199,18 +199,22 @@ fn leases_and_their_keys() {
 
 #[test]
 fn locks_and_elections() {
-    check(Act::Contend { prefix: b"c/", key: b"c/1", lease: 3 }, "e----++");
-    check(Act::Contend { prefix: b"c/", key: b"c/1", lease: 2 }, "e-----+");
-    check(Act::Contend { prefix: b"q/", key: b"q/1", lease: 3 }, "e-----+");
-    check(Act::Contend { prefix: b"\xff", key: b"c", lease: 3 }, "e-----+");
+    check(Act::Contend { name: b"c", lease: 3 }, "e----++");
+    check(Act::Contend { name: b"c", lease: 2 }, "e-----+");
+    check(Act::Contend { name: b"q", lease: 3 }, "e-----+");
+    check(Act::Contend { name: b"\xff", lease: 3 }, "e-----+");
     check(Act::Unlock(b"c/1"), "e---+++");
     check(Act::Unlock(b"x/1"), "e-----+");
     check(Act::Proclaim { key: b"c/1", lease: 3 }, "e----++");
     check(Act::Proclaim { key: b"c/1", lease: 2 }, "e-----+");
     check(Act::Resign(b"c/1"), "e----++");
     check(Act::Resign(b"x"), "e-----+");
-    check(Act::Observe(b"c/"), "e--+-++");
-    check(Act::Observe(b"q/"), "e-----+");
+    check(Act::Observe(b"c"), "e--+-++");
+    check(Act::Observe(b"q"), "e-----+");
+}
+
+fn call(path: &str) -> Act<'static> {
+    Act::Call(quorate_proto::method::Method::find(path).unwrap())
 }
 
 #[test]
@@ -222,13 +226,13 @@ fn what_needs_root() {
         check(Act::Alarm(action), "en----+");
     }
     for method in ["Defragment", "Hash", "HashKV", "Snapshot", "MoveLeader", "Downgrade"] {
-        check(Act::Call(&format!("/etcdserverpb.Maintenance/{method}")), "en----+");
+        check(call(&format!("/etcdserverpb.Maintenance/{method}")), "en----+");
     }
     for method in ["MemberAdd", "MemberRemove", "MemberUpdate", "MemberPromote"] {
-        check(Act::Call(&format!("/etcdserverpb.Cluster/{method}")), "en----+");
+        check(call(&format!("/etcdserverpb.Cluster/{method}")), "en----+");
     }
     for method in ["UserList", "RoleList"] {
-        check(Act::Call(&format!("/etcdserverpb.Auth/{method}")), "en----+");
+        check(call(&format!("/etcdserverpb.Auth/{method}")), "en----+");
     }
     check(Act::UserGet("reader"), "en-+--+");
     check(Act::UserGet(ROOT), "en----+");
@@ -238,18 +242,17 @@ fn what_needs_root() {
 
 #[test]
 fn what_needs_no_grant() {
-    check(Act::Call("/etcdserverpb.Maintenance/Status"), "e++++++");
-    check(Act::Call("/etcdserverpb.Cluster/MemberList"), "e++++++");
-    check(Act::Call("/etcdserverpb.Auth/Authenticate"), "+++++++");
-    check(Act::Call("/etcdserverpb.Auth/AuthStatus"), "+++++++");
+    check(call("/etcdserverpb.Maintenance/Status"), "e++++++");
+    check(call("/etcdserverpb.Cluster/MemberList"), "e++++++");
+    check(call("/etcdserverpb.Auth/Authenticate"), "+++++++");
+    check(call("/etcdserverpb.Auth/AuthStatus"), "+++++++");
 }
 
 #[test]
 fn what_nobody_knows_is_denied_even_to_root() {
     check(Act::Unknown, "-------");
-    for method in ["", "/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status2"]
-    {
-        check(Act::Call(method), "-------");
+    for method in ["/etcdserverpb.KV/Range", "/etcdserverpb.Maintenance/Alarm"] {
+        check(call(method), "-------");
     }
     assert_eq!(told(&view(), Act::of(None)), "-------");
 }

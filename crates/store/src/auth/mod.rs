@@ -5,7 +5,6 @@
 
 mod act;
 mod authorize;
-mod calls;
 mod change;
 mod role;
 mod size;

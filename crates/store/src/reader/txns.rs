@@ -7,12 +7,10 @@
 use super::{RangeReply, StoreReader};
 use crate::answer::{OperationAnswer, TxnAnswer};
 use crate::error::Error;
-use crate::range::KeyRange;
-use crate::ranges::{KEYS_PER_TURN, RESTARTS_MAX, range_as_of};
-use crate::state::Core;
+use crate::ranges::{self, LongRange, RESTARTS_MAX, Ranged};
+use crate::state::{Core, TURN_WORK, key_work};
 use crate::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_proto::etcdserverpb::request_op::Request;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// A transaction on its way to its answer.
@@ -25,12 +23,16 @@ pub struct TxnReading<'a> {
     passed: usize,
     found: Vec<RangeReply>,
     held_bytes: usize,
+    /// The work that was not reported yet.
+    work: u64,
 }
 
 /// What a turn came to.
 pub enum Turn {
     /// There is more to do.
     GoesOn,
+    /// The next range is long. The caller runs it, and passes the reply to [`TxnReading::found`].
+    Needs(LongRange),
     /// The answer.
     Done(TxnAnswer),
     /// Compaction forgot what is still to be read.
@@ -64,6 +66,10 @@ impl StoreReader {
             loop {
                 match reading.turn(self)? {
                     Turn::GoesOn => {}
+                    Turn::Needs(long) => match long.run()? {
+                        Some(reply) => reading.found(reply),
+                        None => break,
+                    },
                     Turn::Done(answer) => return Ok(answer),
                     Turn::Overtaken => break,
                 }
@@ -71,68 +77,66 @@ impl StoreReader {
         }
         Err(Error::Compacted)
     }
-
-    /// Keys that the comparisons and ranges of a transaction look at, at the most.
-    pub fn keys_looked_at(&self, request: &TxnRequest) -> u64 {
-        let live = |key: &bytes::Bytes, range_end: &bytes::Bytes| {
-            if range_end.is_empty() {
-                return 1;
-            }
-            self.core.state.read().index.count_live(&KeyRange::new(key.clone(), range_end.clone()))
-        };
-        let of_operations = |operations: &[_]| -> u64 {
-            let each =
-                operations.iter().map(|operation: &quorate_proto::etcdserverpb::RequestOp| match &operation.request {
-                    Some(Request::RequestRange(range)) if !range.count_only => live(&range.key, &range.range_end),
-                    Some(Request::RequestTxn(nested)) => self.keys_looked_at(nested),
-                    _ => 0,
-                });
-            each.sum()
-        };
-        let compared: u64 = request.compare.iter().map(|compare| live(&compare.key, &compare.range_end)).sum();
-        compared + of_operations(&request.success).max(of_operations(&request.failure))
-    }
 }
 
 impl<'a> TxnReading<'a> {
     fn new(request: &'a TxnRequest, revision: i64) -> Self {
-        Self { revision, choosing: Choosing::new(request), steps: None, passed: 0, found: Vec::new(), held_bytes: 0 }
+        let choosing = Choosing::new(request);
+        Self { revision, choosing, steps: None, passed: 0, found: Vec::new(), held_bytes: 0, work: 0 }
     }
 
-    /// Memory that the answer takes so far, until it is sent, if it is of more than one range.
+    /// Memory that the answer takes so far, until it is sent.
     pub fn held_bytes(&self) -> usize {
-        if self.found.len() > 1 { self.held_bytes } else { 0 }
+        self.held_bytes
     }
 
-    /// Goes on for a quarter of a millisecond, or for one range.
+    /// The work of the turns since the last call.
+    pub fn take_work(&mut self) -> u64 {
+        std::mem::take(&mut self.work)
+    }
+
+    /// Takes the reply to the next range.
+    pub fn found(&mut self, reply: RangeReply) {
+        self.held_bytes += size_of::<RangeReply>() + reply.items.held_bytes();
+        self.found.push(reply);
+    }
+
+    /// Goes on for a quarter of a millisecond, or for one short range.
     pub fn turn(&mut self, reader: &StoreReader) -> Result<Turn, Error> {
         if self.steps.is_none() {
             let state = reader.core.state.read();
             if self.revision < state.compact_revision {
                 return Ok(Turn::Overtaken);
             }
-            let chosen = self.choosing.turn(&state, self.revision, KEYS_PER_TURN);
+            let mut work_left = TURN_WORK;
+            let chosen = self.choosing.turn(&state, self.revision, &mut work_left);
+            self.work += TURN_WORK - work_left;
             let Some(steps) = chosen.map_err(|failure| told(&reader.core, failure))? else {
                 return Ok(Turn::GoesOn);
             };
             check(&state, &steps)?;
             self.steps = Some(steps);
         }
-        let steps = self.steps.as_deref().unwrap_or_default();
-        let mut looked_at = 0;
-        while let Some(step) = steps.get(self.passed) {
+
+        let turn_end = self.work + TURN_WORK;
+        while let Some(&step) = self.steps.as_deref().unwrap_or_default().get(self.passed) {
             self.passed += 1;
             let Step::Range(range) = step else { continue };
-            let Some(reply) = range_as_of(&reader.core, range, Some(self.revision))? else {
-                return Ok(Turn::Overtaken);
+            let reply = match ranges::begin(&reader.core, range, Some(self.revision))? {
+                Ranged::Done(reply) => reply,
+                Ranged::Long(long) => {
+                    self.work += ranges::SHORT_WORK_MAX;
+                    return Ok(Turn::Needs(long));
+                }
             };
-            self.held_bytes += reply.items.held_bytes();
-            looked_at += 1 + usize::try_from(reply.count).unwrap_or(0);
-            self.found.push(reply);
-            if looked_at >= KEYS_PER_TURN {
+            self.work += reply.work + key_work(&range.key);
+            self.found(reply);
+            if self.work >= turn_end {
                 return Ok(Turn::GoesOn);
             }
         }
+
+        let steps = self.steps.as_deref().unwrap_or_default();
         reader.core.counters.txns.fetch_add(1, Relaxed);
         let mut found = std::mem::take(&mut self.found).into_iter();
         let answer = answer_each(&mut steps.iter(), &mut |step| {

@@ -8,6 +8,7 @@ use super::StoreReader;
 use crate::quota::{SHORTAGE, put_bytes};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
+use quorate_proto::quoratepb::command::Operation;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// What a value may grow by and still count as one of the same size, bytes.
@@ -18,22 +19,31 @@ const LEASED_BYTES_MAX: u64 = 1024;
 const MARK_BYTES_MAX: u64 = 320;
 
 impl StoreReader {
-    /// Whether a put keeps the store about as large as it is.
-    pub fn is_upkeep(&self, request: &PutRequest) -> bool {
+    /// Whether an operation keeps the store about as large as it is. A key for which `may_read` says no counts as new, so that the
+    /// answer tells nothing about it.
+    pub fn is_upkeep(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
+        match operation {
+            Operation::Put(put) => self.is_upkeep_put(put, may_read),
+            Operation::Txn(txn) => self.is_upkeep_txn(txn, may_read),
+            Operation::LeaseGrant(_) => true,
+            _ => false,
+        }
+    }
+
+    fn is_upkeep_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         let wanted = put_bytes(request);
-        let state = self.core.state.read();
-        match state.index.get(&request.key).last().filter(|newest| newest.version > 0) {
+        let newest = self.core.state.read().index.get(&request.key).last().copied();
+        match newest.filter(|newest| newest.version > 0 && may_read(&request.key)) {
             Some(newest) => wanted <= crate::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX,
             None if request.lease != 0 => wanted <= LEASED_BYTES_MAX,
             None => wanted <= MARK_BYTES_MAX,
         }
     }
 
-    /// The same for a transaction: each of its puts is upkeep.
-    pub fn is_upkeep_txn(&self, request: &TxnRequest) -> bool {
+    fn is_upkeep_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         let is_upkeep = |operation: &RequestOp| match &operation.request {
-            Some(Request::RequestPut(put)) => self.is_upkeep(put),
-            Some(Request::RequestTxn(nested)) => self.is_upkeep_txn(nested),
+            Some(Request::RequestPut(put)) => self.is_upkeep_put(put, may_read),
+            Some(Request::RequestTxn(nested)) => self.is_upkeep_txn(nested, may_read),
             _ => true,
         };
         request.success.iter().chain(&request.failure).all(is_upkeep)
@@ -80,11 +90,13 @@ mod tests {
         let mut store =
             Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).expect("a new one");
         let commands = [put("lease/node-1", 600, 0), put("large", 5_000, 0)];
-        let commands = commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), caller: None });
+        let commands =
+            commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), caller: None, allowance: None });
         let batch = CommandBatch { commands: commands.into() }.encode_to_vec();
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
         let reader = store.reader();
-        let is_upkeep = |key, bytes, lease| reader.is_upkeep(&put(key, bytes, lease));
+        let is_upkeep = |key, bytes, lease| reader.is_upkeep_put(&put(key, bytes, lease), &|_| true);
+        assert!(!reader.is_upkeep_put(&put("lease/node-1", 600, 0), &|_| false), "the writer may not learn its size");
         assert!(is_upkeep("lease/node-1", 600, 0) && is_upkeep("lease/node-1", 650, 0) && is_upkeep("large", 10, 0));
         assert!(!is_upkeep("lease/node-1", 2_000, 0) && !is_upkeep("lease/node-2", 600, 0));
         assert!(is_upkeep("election/7", 100, 7) && !is_upkeep("election/7", 1_000, 7));
@@ -94,8 +106,8 @@ mod tests {
             success: puts.into_iter().map(operation).collect(),
             ..Default::default()
         };
-        assert!(reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("mark", 1, 0)])));
-        assert!(!reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("new", 5_000, 0)])));
+        assert!(reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("mark", 1, 0)]), &|_| true));
+        assert!(!reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), &|_| true));
     }
 
     #[test]

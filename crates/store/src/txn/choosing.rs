@@ -4,7 +4,7 @@
 use super::Failure;
 use crate::key_index::Version;
 use crate::range::KeyRange;
-use crate::state::{State, decode_key_value};
+use crate::state::{State, decode_key_value, key_work, read_work};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -47,19 +47,18 @@ impl<'a> Choosing<'a> {
         Self { judged: Some(request), held: 0, reached: None, entered: Vec::with_capacity(1), steps: Vec::new() }
     }
 
-    /// Compares as of a revision, at most `keys_max` keys. The steps, the transaction itself first, once all are known.
+    /// Compares as of a revision, for as long as there is `work_left`. The steps, the transaction itself first, once all are known.
     pub(crate) fn turn(
         &mut self,
         state: &State,
         revision: i64,
-        keys_max: usize,
+        work_left: &mut u64,
     ) -> Result<Option<Vec<Step<'a>>>, Failure> {
-        let mut keys_left = keys_max;
         loop {
             if let Some(request) = self.judged {
                 let mut holds = true;
                 while holds && let Some(compare) = request.compare.get(self.held) {
-                    match self.compare(state, compare, revision, &mut keys_left)? {
+                    match self.compare(state, compare, revision, work_left)? {
                         Some(outcome) => holds = outcome,
                         None => return Ok(None),
                     }
@@ -82,13 +81,13 @@ impl<'a> Choosing<'a> {
         }
     }
 
-    /// Whether a comparison holds; `None`: there are no keys left to look at in this turn.
+    /// Whether a comparison holds; `None`: the work of this turn is done.
     fn compare(
         &mut self,
         state: &State,
         compare: &Compare,
         revision: i64,
-        keys_left: &mut usize,
+        work_left: &mut u64,
     ) -> Result<Option<bool>, Failure> {
         let mut range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let mut any = false;
@@ -96,14 +95,14 @@ impl<'a> Choosing<'a> {
             (range.start, any) = (next, was_any);
         }
         let mut outcome = Ok(true);
-        // A key that is not there costs a look, too.
-        *keys_left = keys_left.saturating_sub(1);
+        let reads_values = compare.target == CompareTarget::Value as i32;
         state.walk(&range, revision, &mut |key, version| {
-            if *keys_left == 0 {
+            if *work_left == 0 {
                 self.reached = Some((Bytes::copy_from_slice(key), any));
                 return ControlFlow::Break(());
             }
-            *keys_left -= 1;
+            let value_work = version.filter(|_| reads_values).map_or(0, read_work);
+            *work_left = work_left.saturating_sub(key_work(key) + value_work);
             if version.is_some() {
                 any = true;
                 outcome = compare_version(state, compare, version);
@@ -116,15 +115,27 @@ impl<'a> Choosing<'a> {
         if any {
             return outcome.map(Some);
         }
+
+        *work_left = work_left.saturating_sub(key_work(&compare.key));
         // A missing key has no value to compare with, but version 0 and revision 0.
-        if compare.target == CompareTarget::Value as i32 {
-            return Ok(Some(false));
-        }
-        compare_version(state, compare, None).map(Some)
+        Ok(Some(!reads_values && holds(compare, None, &[])))
     }
 }
 
+/// Whether a comparison that reads no values fails at this version, and so visits no further keys.
+pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
+    !holds(compare, Some(version), &[])
+}
+
 fn compare_version(state: &State, compare: &Compare, version: Option<&Version>) -> Result<bool, Failure> {
+    let stored = match version.filter(|_| compare.target == CompareTarget::Value as i32) {
+        Some(version) => decode_key_value(state.view.read(version.location)?.key_value)?.value,
+        None => Bytes::new(),
+    };
+    Ok(holds(compare, version, &stored))
+}
+
+fn holds(compare: &Compare, version: Option<&Version>, stored: &[u8]) -> bool {
     let number = |wanted: i64, got: fn(&Version) -> i64| version.map_or(0, got).cmp(&wanted);
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
@@ -146,19 +157,15 @@ fn compare_version(state: &State, compare: &Compare, version: Option<&Version>) 
         }
         Ok(CompareTarget::Value) => {
             let wanted = if let Some(TargetUnion::Value(wanted)) = union { &wanted[..] } else { &[] };
-            let stored = match version {
-                Some(version) => decode_key_value(state.view.read(version.location)?.key_value)?.value,
-                None => Bytes::new(),
-            };
-            stored[..].cmp(wanted)
+            stored.cmp(wanted)
         }
         Err(_) => Ordering::Equal,
     };
-    Ok(match CompareResult::try_from(compare.result) {
+    match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),
         Ok(CompareResult::Greater) => ordering.is_gt(),
         Ok(CompareResult::Less) => ordering.is_lt(),
         Err(_) => true,
-    })
+    }
 }

@@ -137,11 +137,6 @@ impl Tree {
         Ok(())
     }
 
-    /// Whether a node has others below it.
-    pub(crate) fn is_directory(&self, path: &[u8]) -> bool {
-        self.find(&cleaned(path)).is_ok_and(|node| node.children().is_some())
-    }
-
     /// Reads a node.
     pub(crate) fn get(&self, path: &[u8], recursive: bool, now_ns: i64) -> Result<Image, Fault> {
         let path = cleaned(path);

@@ -8,6 +8,7 @@
 //!
 //! Invariant: a watcher that leaves a turn was given every event below the revision that its stage names.
 
+use super::budget::RevisionSize;
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
 use super::interests::Address;
@@ -100,6 +101,7 @@ impl WatchHub {
     /// As [`Self::with`], but whoever is to be woken is only noted.
     fn with_quietly<T>(&self, woken: &mut Vec<Wake>, work: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.shared.registry.lock();
+        registry.budget.begin_hold();
         let result = work(&mut registry);
         woken.append(&mut registry.woken);
         result
@@ -146,7 +148,8 @@ impl WatchHub {
                     bytes += piece.events.iter().map(|event| event.bytes()).sum::<usize>();
                     self.with_quietly(woken, |registry| {
                         for event in &piece.events {
-                            registry.give(near.address, event, event.bytes(), near.stage());
+                            let revision = RevisionSize { events: 1, bytes: event.bytes() };
+                            registry.give(near.address, event, revision, near.stage());
                         }
                         registry.leave_near(near, piece.next, true);
                     });
@@ -176,14 +179,14 @@ impl WatchHub {
         let mut ranges = RangeTree::default();
         for events in held_together(part.events()) {
             self.with_quietly(woken, |registry| {
-                for_each_revision(events, |event, revision_bytes| {
+                for_each_revision(events, |event, revision| {
                     while let Some(near) = to_begin.pop_if(|near| near.from <= event.main) {
                         ranges.insert(&near.range, near.address);
                     }
                     let mut gone = Vec::new();
                     ranges.visit(&event.key(), &mut |address| {
                         let Some((near, given)) = together.get_mut(&address) else { return };
-                        match registry.give(address, event, revision_bytes, near.stage()) {
+                        match registry.give(address, event, revision, near.stage()) {
                             Given::Taken => *given += 1,
                             Given::Unwanted => {}
                             Given::Full | Given::Elsewhere => gone.push(address),
@@ -231,7 +234,7 @@ impl WatchHub {
             Ok(part) => {
                 for events in held_together(part.events()) {
                     self.with_quietly(woken, |registry| {
-                        for_each_revision(events, |event, bytes| registry.give_passing(event, bytes));
+                        for_each_revision(events, |event, revision| registry.give_passing(event, revision));
                     });
                 }
                 self.with_quietly(woken, |registry| registry.pass_on(part.next));
@@ -280,12 +283,15 @@ impl Registry {
     }
 
     /// Gives an event to a watcher that is at `stage`. Without room it goes where it waits for that.
-    fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision_bytes: usize, stage: Stage) -> Given {
+    fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
-        let given = stream.give(address.watch_id, event, revision_bytes, stage);
+        let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
         match given {
             Given::Taken => stream.wake_once(&mut self.woken),
-            Given::Full => self.park(address, event.main),
+            Given::Full => {
+                let first = stream.watchers.get(&address.watch_id).map_or(0, |watcher| watcher.first);
+                self.park(address, event.main.max(first));
+            }
             Given::Unwanted | Given::Elsewhere => {}
         }
         given
@@ -355,11 +361,11 @@ impl Registry {
         if at <= to { Step::Read(at, to) } else { Step::Wait }
     }
 
-    fn give_passing(&mut self, event: &Arc<EventRecord>, revision_bytes: usize) {
+    fn give_passing(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) {
         let mut takers = Vec::new();
         self.lists.passing.visit(&event.key(), &mut |address| takers.push(address));
         for address in takers {
-            self.give(address, event, revision_bytes, Stage::Passing);
+            self.give(address, event, revision, Stage::Passing);
         }
     }
 

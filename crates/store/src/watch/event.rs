@@ -5,6 +5,7 @@ use crate::error::DiskError;
 use crate::state::{Core, decode_key_value};
 use bytes::Bytes;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// A change and its encoded forms; each form is made at most once, whoever needs it first.
 #[derive(Debug)]
@@ -14,14 +15,27 @@ pub(crate) struct EventRecord {
     /// Whether the key was deleted.
     pub(crate) deletion: bool,
     key_value: Bytes,
+    /// The size of the record that the key had before.
+    pub(super) previous_bytes: u32,
+    was_queued: AtomicBool,
     plain: OnceLock<Bytes>,
     with_previous: OnceLock<Bytes>,
 }
 
 impl EventRecord {
     /// From the stored record.
-    pub(crate) fn new(main: i64, deletion: bool, key_value: Bytes) -> Self {
-        Self { main, deletion, key_value, plain: OnceLock::new(), with_previous: OnceLock::new() }
+    pub(crate) fn new(main: i64, deletion: bool, key_value: Bytes, previous_bytes: u32) -> Self {
+        let (was_queued, plain, with_previous) = (AtomicBool::new(false), OnceLock::new(), OnceLock::new());
+        Self { main, deletion, key_value, previous_bytes, was_queued, plain, with_previous }
+    }
+
+    /// The memory that one more queue keeps alive with it: all its forms for the first queue, and nothing for the others.
+    pub(super) fn note_queued(&self) -> usize {
+        if self.was_queued.load(Relaxed) {
+            return 0;
+        }
+        self.was_queued.store(true, Relaxed);
+        2 * self.bytes() + self.previous_bytes as usize
     }
 
     /// The key.

@@ -5,10 +5,12 @@
 
 use super::event::EventRecord;
 use super::steps::step;
+use crate::encode::key_of;
 use crate::error::DiskError;
 use crate::key_index::Version;
 use crate::revlog::SegmentSet;
 use crate::state::Core;
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
@@ -51,7 +53,8 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
         let mut events = Vec::with_capacity(versions.len());
         for version in versions {
             let record = view.read(version.location).map_err(Missing::Broken)?;
-            events.push(Arc::new(EventRecord::new(version.main, record.deletion, record.key_value)));
+            let previous_bytes = core.state.read().previous_bytes(key, version.main);
+            events.push(Arc::new(EventRecord::new(version.main, record.deletion, record.key_value, previous_bytes)));
         }
         Ok(Piece { events, next })
     })
@@ -78,7 +81,7 @@ pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Resul
     trusted(core, || {
         check(core, from)?;
         let view = core.state.read().view.clone();
-        let piece = scan(&view, from, to, bytes_max)?;
+        let piece = scan(core, &view, from, to, bytes_max)?;
         // Compaction may have overtaken the reading; then records may be missing from it.
         check(core, from)?;
         Ok(piece)
@@ -94,7 +97,7 @@ pub(super) fn check(core: &Core, from: i64) -> Result<(), Missing> {
     if from < compact_revision { Err(Missing::Compacted(compact_revision)) } else { Ok(()) }
 }
 
-fn scan(view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
+fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, from);
     for record in view.scan(from) {
         step();
@@ -108,7 +111,11 @@ fn scan(view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<
         }
         last = main;
         bytes += record.key_value.len();
-        events.push(Arc::new(EventRecord::new(main, record.deletion, record.key_value)));
+
+        // The record is a part of a large block, which a queued event must not keep alive.
+        let key_value = Bytes::copy_from_slice(&record.key_value);
+        let previous_bytes = core.state.read().previous_bytes(key_of(&key_value), main);
+        events.push(Arc::new(EventRecord::new(main, record.deletion, key_value, previous_bytes)));
     }
     Ok(Piece { events, next: to + 1 })
 }

@@ -6,6 +6,7 @@
 //! given everything gets in step again. Invariant: a watcher that is in step has been given, or has in its queue, every event up
 //! to [`registry::Registry::published`].
 
+mod budget;
 mod catch_up;
 #[cfg(test)]
 mod catch_up_tests;
@@ -160,6 +161,7 @@ impl WatchHub {
     fn with<T>(&self, work: impl FnOnce(&mut Registry) -> T) -> T {
         let (result, woken) = {
             let mut registry = self.shared.registry.lock();
+            registry.budget.begin_hold();
             let result = work(&mut registry);
             (result, std::mem::take(&mut registry.woken))
         };

@@ -3,10 +3,12 @@
 //! Owns the bounds of what waits. Invariants: everything for one watcher leaves in the order in which it was put in, whole revisions
 //! together; what was put in for a watcher that was cancelled, or that reads it once more, never leaves.
 
+use super::budget::{Budget, RevisionSize};
 use super::event::EventRecord;
 use super::registry::{Stage, Watcher};
 use super::steps::step;
 use super::{StreamLimits, Wake};
+use crate::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -16,6 +18,9 @@ pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// What the watchers of one stream take beyond its bound of a revision that had begun when the bound was reached, bytes; one watcher
 /// gets it whole in any case.
 const REVISION_BYTES_MAX: usize = 16 << 20;
+
+/// Room that an empty queue keeps, in items.
+const KEPT_ITEMS_MAX: usize = 64;
 
 /// Something for a watcher.
 pub(super) enum Item {
@@ -69,6 +74,8 @@ pub(super) struct Stream {
     history_bytes: usize,
     /// The revision that is being given, and what its takers may get of it, bytes.
     revision: (i64, usize),
+    /// When the queue was last taken from, or got a new revision while it was empty, by [`Budget::now`].
+    pub(super) moved_at: u64,
     /// Whether `wake` was called since the queue was last taken from.
     woken: bool,
     pub(super) progress_asked: bool,
@@ -93,6 +100,7 @@ impl Stream {
             live_bytes: 0,
             history_bytes: 0,
             revision: (0, 0),
+            moved_at: 0,
             woken: false,
             progress_asked: false,
             next_id: 0,
@@ -186,16 +194,27 @@ impl Stream {
         self.history_bytes < HISTORY_BYTES_MAX
     }
 
-    /// Puts an event in for a watcher that is at `stage`. `revision_bytes`: of all events of its revision.
+    /// Puts an event in for a watcher that is at `stage`.
     pub(super) fn give(
         &mut self,
         watch_id: i64,
         event: &Arc<EventRecord>,
-        revision_bytes: usize,
+        revision: RevisionSize,
         stage: Stage,
+        budget: &mut Budget,
     ) -> Given {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
+
+        // A watcher that leaves an event out costs a visit all the same.
+        if watcher.visiting != event.main {
+            let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
+            if !budget.promise(if is_single { 1 } else { revision.events }) {
+                return Given::Full;
+            }
+            watcher.visiting = event.main;
+        }
+
         let from_history = stage != Stage::InStep;
         let left_out = if event.deletion { watcher.spec.no_delete } else { watcher.spec.no_put };
         if left_out || event.main < watcher.first {
@@ -205,7 +224,7 @@ impl Stream {
             if self.revision.0 != event.main || self.queue.is_empty() {
                 self.revision = (event.main, 0);
             }
-            let promised = self.revision.1 + revision_bytes;
+            let promised = self.revision.1 + revision.bytes;
             let is_full = match from_history {
                 true => self.history_bytes >= HISTORY_BYTES_MAX,
                 false => self.live_bytes >= self.limits.queue_bytes_max,
@@ -219,6 +238,13 @@ impl Stream {
         let bytes = if from_history { &mut self.history_bytes } else { &mut self.live_bytes };
         *bytes += event.bytes();
         watcher.queued += 1;
+        budget.note_queued(size_of::<Queued>() + event.note_queued());
+        if self.queue.front().is_none_or(|oldest| matches!(&oldest.item, Item::Event(old, _) if old.main == event.main))
+        {
+            // A stream cannot take a revision before all of it is there.
+            self.moved_at = budget.now();
+        }
+
         let item = Item::Event(event.clone(), from_history);
         self.queue.push_back(Queued { watch_id, life: watcher.life, item });
         Given::Taken
@@ -254,7 +280,7 @@ impl Stream {
                     watcher.queued -= 1;
                     if let Item::Event(event, _) = &queued.item {
                         watcher.active = true;
-                        bytes += event.bytes();
+                        bytes += event.bytes() + if watcher.spec.prev_kv { event.previous_bytes as usize } else { 0 };
                         revision = Some(event.main);
                     }
                     taken.push(queued);
@@ -262,7 +288,34 @@ impl Stream {
                 None => self.void -= 1,
             }
         }
+        if self.queue.is_empty() {
+            self.queue.shrink_to(KEPT_ITEMS_MAX);
+        }
         taken
+    }
+
+    /// Drops the events that wait. Returns the watchers that go on, each with the first revision that it lost.
+    pub(super) fn drop_events(&mut self) -> BTreeMap<i64, i64> {
+        let mut lost = BTreeMap::new();
+        for queued in std::mem::take(&mut self.queue) {
+            let Some(watcher) = self.watchers.get_mut(&queued.watch_id) else { continue };
+            if watcher.life != queued.life {
+                continue;
+            }
+            if matches!(queued.item, Item::End(_)) {
+                self.queue.push_back(queued);
+                continue;
+            }
+
+            watcher.queued -= 1;
+            if let Item::Event(event, _) = &queued.item
+                && watcher.stage != Stage::Ended
+            {
+                lost.entry(queued.watch_id).or_insert(event.main);
+            }
+        }
+        (self.void, self.live_bytes, self.history_bytes) = (0, 0, 0);
+        lost
     }
 
     /// The next watchers for whom there is room again.
@@ -276,7 +329,7 @@ impl Stream {
     /// A watcher in step falls behind, at a revision that it did not get.
     pub(super) fn fall(&mut self, watch_id: i64, revision: i64) {
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
-            watcher.stage = Stage::Fallen(revision);
+            watcher.stage = Stage::Fallen(revision.max(watcher.first));
             self.behind += 1;
         }
     }

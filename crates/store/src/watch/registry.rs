@@ -3,6 +3,7 @@
 //!
 //! Not here: the reading of history ([`super::catch_up`]).
 
+use super::budget::{Budget, RevisionSize};
 use super::catch_up::Pass;
 use super::event::EventRecord;
 use super::interests::Address;
@@ -21,6 +22,9 @@ const NEAR_REVISIONS: i64 = 4_096;
 /// Watchers that leave their parking place when their client has taken something.
 const UNPARKED: usize = 256;
 
+/// Visits to watchers that have fallen behind or are closed, after which a publication takes them off its list at once.
+const WASTED_VISITS_MAX: usize = 1 << 20;
+
 /// One watcher.
 pub(super) struct Watcher {
     pub(super) spec: WatchSpec,
@@ -31,6 +35,8 @@ pub(super) struct Watcher {
     pub(super) first: i64,
     /// The revision whose events it is being given, so that a full queue never splits one.
     pub(super) taking: i64,
+    /// The revision that the shared budget has promised it.
+    pub(super) visiting: i64,
     /// Items that wait for it.
     pub(super) queued: usize,
     /// When all that waits for it is sent, it has everything up to here, if that is beyond the last event.
@@ -50,6 +56,9 @@ pub(super) struct Registry {
     fallen: Vec<Address>,
     /// Watchers of streams that are closed, still listed.
     closed: Vec<(u64, BTreeMap<i64, Watcher>)>,
+    /// Streams that have taken nothing for long, and lose their queues.
+    stale: Vec<u64>,
+    pub(super) budget: Budget,
     watchers: usize,
     next_stream: u64,
     next_life: u64,
@@ -63,11 +72,11 @@ pub(super) struct Registry {
     pub(super) woken: Vec<Wake>,
 }
 
-/// Calls `each` with every event, and the bytes of all events of its revision.
-pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, usize)) {
+/// Calls `each` with every event, and the size of its revision.
+pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, RevisionSize)) {
     for revision in events.chunk_by(|left, right| left.main == right.main) {
-        let bytes = revision.iter().map(|event| event.bytes()).sum();
-        revision.iter().for_each(|event| each(event, bytes));
+        let size = RevisionSize { events: revision.len(), bytes: revision.iter().map(|event| event.bytes()).sum() };
+        revision.iter().for_each(|event| each(event, size));
     }
 }
 
@@ -143,8 +152,8 @@ impl Registry {
         let life = self.next_life;
         self.next_life += 1;
         // Listed nowhere yet.
-        let (stage, taking, queued, reached, active) = (Stage::Ended, 0, 0, 0, false);
-        stream.add(Watcher { spec, life, stage, first, taking, queued, reached, active }, published);
+        let (stage, taking, visiting, queued, reached, active) = (Stage::Ended, 0, 0, 0, 0, false);
+        stream.add(Watcher { spec, life, stage, first, taking, visiting, queued, reached, active }, published);
         self.watchers += 1;
         if first <= published {
             self.line_up(address, first);
@@ -169,6 +178,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
+        // A promise holds only where it was made.
+        watcher.visiting = 0;
         self.lists.leave(&watcher.spec.range, address, before);
         self.lists.enter(&watcher.spec.range, address, stage);
         if let Stage::Near(from, _) | Stage::Far(from) = stage {
@@ -214,6 +225,11 @@ impl Registry {
     pub(super) fn park(&mut self, address: Address, from: i64) {
         let stage = Stage::Parked(from, self.turn());
         self.set_stage(address, stage);
+
+        // Its queue may be empty, if the shared budget had no room.
+        if let Some(stream) = self.streams.get_mut(&address.stream) {
+            stream.wake_once(&mut self.woken);
+        }
     }
 
     fn turn(&mut self) -> u64 {
@@ -227,7 +243,7 @@ impl Registry {
         let published = self.published;
         let stream = self.streams.get_mut(&address.stream);
         if let Some(watcher) = stream.and_then(|stream| stream.watchers.get_mut(&address.watch_id)) {
-            (watcher.first, watcher.reached) = (published + 1, published);
+            (watcher.first, watcher.reached) = (watcher.spec.start_revision.max(published + 1), published);
         }
     }
 
@@ -256,7 +272,17 @@ impl Registry {
         match events {
             Some(events) => {
                 let events: Vec<Arc<EventRecord>> = events.drain(..).map(Arc::new).collect();
-                for_each_revision(&events, |event, bytes| self.publish_one(event, bytes));
+                let mut wasted = 0;
+                for_each_revision(&events, |event, revision| {
+                    wasted += self.publish_one(event, revision);
+                    if wasted > WASTED_VISITS_MAX {
+                        wasted = 0;
+                        self.unlist_absent();
+                    }
+                });
+                if self.budget.is_check_due() {
+                    self.call_keeper(0);
+                }
             }
             None if revision > self.published => self.leave_behind(revision),
             None => {}
@@ -264,15 +290,17 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    fn publish_one(&mut self, event: &Arc<EventRecord>, revision_bytes: usize) {
-        let Self { streams, lists, fallen, woken, .. } = self;
-        let fallen_before = fallen.len();
+    /// Returns how many watchers were visited that are listed in vain.
+    fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
+        let Self { streams, lists, fallen, woken, budget, .. } = self;
+        let (fallen_before, mut wasted) = (fallen.len(), 0);
         lists.in_step.visit(&event.key(), &mut |address| {
             // Those of streams that are closed are taken off the list later.
-            let Some(stream) = streams.get_mut(&address.stream) else { return };
-            match stream.give(address.watch_id, event, revision_bytes, Stage::InStep) {
+            let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
+            match stream.give(address.watch_id, event, revision, Stage::InStep, budget) {
                 Given::Taken => stream.wake_once(woken),
-                Given::Unwanted | Given::Elsewhere => {}
+                Given::Unwanted => {}
+                Given::Elsewhere => wasted += 1,
                 Given::Full => {
                     // To list it elsewhere takes longer than to give it the event: that is done later.
                     stream.fall(address.watch_id, event.main);
@@ -285,6 +313,17 @@ impl Registry {
             let stream = address.stream;
             self.call_keeper(stream);
         }
+        wasted
+    }
+
+    /// Takes all watchers that have fallen behind or are closed off the list of those in step.
+    fn unlist_absent(&mut self) {
+        for address in std::mem::take(&mut self.fallen) {
+            if let Some(Stage::Fallen(from)) = self.stage_of(address) {
+                self.park(address, from);
+            }
+        }
+        self.sweep_closed(usize::MAX);
     }
 
     /// Nobody in step gets the events up to `revision` from the hub: they are read from history.
@@ -318,7 +357,7 @@ impl Registry {
         }
     }
 
-    /// Sees to some of those that fell behind, and of those whose streams are closed; whether there may be more.
+    /// Sees to some of those that fell behind, of those whose streams are closed, and of stale queues; whether there may be more.
     pub(super) fn sweep(&mut self) -> bool {
         let mut left = BATCH;
         while left > 0
@@ -329,6 +368,39 @@ impl Registry {
                 self.line_up(address, from);
             }
         }
+        left = self.sweep_closed(left);
+        left = self.sweep_stale(left);
+        left < BATCH
+    }
+
+    /// Drops the queues of streams that take nothing, for about `left` watchers. Returns how many are left.
+    fn sweep_stale(&mut self, mut left: usize) -> usize {
+        if self.stale.is_empty() && self.budget.is_check_due() {
+            self.budget.note_check();
+            let is_stale = |stream: &Stream| stream.has_more() && self.budget.is_stale(stream.moved_at);
+            self.stale = self.streams.iter().filter(|(_, stream)| is_stale(stream)).map(|(&id, _)| id).collect();
+        }
+
+        while left > 0
+            && let Some(id) = self.stale.pop()
+        {
+            left -= 1;
+            let found = self.streams.get_mut(&id).filter(|stream| self.budget.is_stale(stream.moved_at));
+            let Some(stream) = found else { continue };
+            // Dropping an item is far cheaper than moving a watcher.
+            left = left.saturating_sub(stream.waiting() / 64);
+            for (watch_id, from) in stream.drop_events() {
+                left = left.saturating_sub(1);
+                let address = Address { stream: id, watch_id };
+                self.begin_again(address);
+                self.park(address, from);
+            }
+        }
+        left
+    }
+
+    /// Unlists at most `left` watchers of closed streams. Returns how many are left.
+    fn sweep_closed(&mut self, mut left: usize) -> usize {
         while left > 0
             && let Some((stream, watchers)) = self.closed.last_mut()
         {
@@ -341,7 +413,7 @@ impl Registry {
                 None => drop(self.closed.pop()),
             }
         }
-        left < BATCH
+        left
     }
 
     /// Looks for watchers of a stream that were told nothing for an interval, [`BATCH`] after `after`, and tells them how far they

@@ -167,6 +167,7 @@ impl Registry {
         let mut taking = Taking::default();
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
+        stream.moved_at = self.budget.now();
         let mut ended = Vec::new();
         for queued in stream.take(bytes_max) {
             let Some(watcher) = stream.watchers.get(&queued.watch_id) else { continue };

@@ -115,7 +115,7 @@ fn nested(number: usize) -> KeyRange {
 
 fn change(revision: i64, key: &str) -> EventRecord {
     let key_value = KeyValue { key: key.to_owned().into(), mod_revision: revision, ..KeyValue::default() };
-    EventRecord::new(revision, false, key_value.encode_to_vec().into())
+    EventRecord::new(revision, false, key_value.encode_to_vec().into(), 0)
 }
 
 /// Steps for so many watchers: to join, for a put that none of them wants, and to hang up.
@@ -218,7 +218,7 @@ fn store_with(puts: usize) -> Store {
     let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 4 << 10 } };
     let mut store = Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).unwrap();
     let put = PutRequest { key: "key".into(), value: "value".into(), ..PutRequest::default() };
-    let command = Command { id: 0, operation: Some(Operation::Put(put)), caller: None };
+    let command = Command { id: 0, operation: Some(Operation::Put(put)), caller: None, allowance: None };
     let batch = CommandBatch { commands: vec![command; puts] };
     store.apply_commands(1, 1, batch.encode_to_vec().into(), &|_| false).unwrap();
     store

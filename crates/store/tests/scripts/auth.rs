@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
     AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest,
 };
+use quorate_proto::method::Method;
 use quorate_proto::quoratepb::Caller;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, AuthError, AuthView};
@@ -95,13 +96,14 @@ pub(crate) fn show(reader: &StoreReader, caller: Option<&Caller>, mut words: Wor
         "auth" => {
             assert_eq!(words.word(), "status");
             let is_on = if view.enabled() { "on" } else { "off" };
-            authorize(Act::Call("/etcdserverpb.Auth/AuthStatus"))
-                .map(|()| format!("{is_on}, auth revision {}\n", view.revision()))
+            authorize(Act::Call(Method::AuthStatus)).map(|()| format!("{is_on}, auth revision {}\n", view.revision()))
         }
-        "users" => authorize(Act::Call("/etcdserverpb.Auth/UserList"))
-            .map(|()| view.users().map(|(name, _)| format!("{name}\n")).collect()),
-        "roles" => authorize(Act::Call("/etcdserverpb.Auth/RoleList"))
-            .map(|()| view.roles().map(|(name, _)| format!("{name}\n")).collect()),
+        "users" => {
+            authorize(Act::Call(Method::UserList)).map(|()| view.users().map(|(name, _)| format!("{name}\n")).collect())
+        }
+        "roles" => {
+            authorize(Act::Call(Method::RoleList)).map(|()| view.roles().map(|(name, _)| format!("{name}\n")).collect())
+        }
         noun => {
             assert_eq!(words.word(), "show");
             let name = words.word();

@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeResponse,
     ResponseHeader, TxnRequest,
 };
+use quorate_proto::method::Method;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch, LeaseExpire, LeaseRenew};
@@ -141,7 +142,7 @@ impl Machine {
                 format!("{}\n", lease.renewals)
             }
             "alarms" => alarm_lines(&self.store().reader().alarms()),
-            "hash" => match reader.authorize(caller.as_ref(), Act::Call("/etcdserverpb.Maintenance/HashKV")) {
+            "hash" => match reader.authorize(caller.as_ref(), Act::Call(Method::HashKv)) {
                 Ok(()) => self.hash(words.peek().map_or(0, |word| words.parse(word))),
                 Err(error) => failed(&error.into()),
             },
@@ -222,8 +223,9 @@ impl Machine {
         place.index += 1;
         let index = place.index;
         let commands = commands.into_iter().zip(1..);
-        let commands =
-            commands.map(|((caller, operation), id)| Command { id, operation: Some(operation), caller }).collect();
+        let commands = commands
+            .map(|((caller, operation), id)| Command { id, operation: Some(operation), caller, allowance: None })
+            .collect();
         let batch = Bytes::from(CommandBatch { commands }.encode_to_vec());
         let outcome = place.store().apply_commands(index, term, batch.clone(), &|_| true).unwrap();
         let replies = outcome_lines(&outcome);

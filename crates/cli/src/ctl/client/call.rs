@@ -5,9 +5,9 @@
 
 use std::error::Error;
 
-use quorate_net::method::Method;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;

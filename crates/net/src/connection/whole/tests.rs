@@ -82,7 +82,7 @@ async fn heard(wire: &[u8], answers_whole: bool) -> (Vec<u8>, usize) {
             stream,
             answer,
             answers_whole.then(|| counting(&count)),
-            &Loads::new().connection(1),
+            &Loads::new().unattributed(),
             stopping,
         )
         .await;
@@ -136,7 +136,7 @@ async fn an_idle_connection_ends_with_the_server() {
         let answerer: Answerer = Box::new(|request| Box::pin(ready(reflect(request))));
         let answer = |_: Request<Incoming>, _| ready(Response::new(ReplyBody::Empty));
         let serving = tokio::spawn(async move {
-            http1::serve(stream, answer, Some(answerer), &Loads::new().connection(1), stopping).await
+            http1::serve(stream, answer, Some(answerer), &Loads::new().unattributed(), stopping).await
         });
         let mut heard = Vec::new();
         while heard.windows(4).filter(|end| end == b"\r\n\r\n").count() < requests {
@@ -166,7 +166,7 @@ async fn a_request_may_come_in_pieces() {
             let (stop, stopping) = watch::channel(false);
             let serving = tokio::spawn({
                 let answerer = counting(&count);
-                async move { http1::serve(stream, answer, Some(answerer), &Loads::new().connection(1), stopping).await }
+                async move { http1::serve(stream, answer, Some(answerer), &Loads::new().unattributed(), stopping).await }
             });
             client.write_all(&request.as_bytes()[..cut]).await.expect("the server listens");
             // This thread's other task sees it.

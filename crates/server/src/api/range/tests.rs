@@ -1,15 +1,14 @@
 //! An answer's bytes are those of the generated code however it is sent, and a broken one never looks whole.
 
 use super::*;
-use crate::api::turns::Turns;
 use prost::Message;
 use quorate_net::grpc::request::framed;
+use quorate_net::load::Loads;
 use quorate_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use quorate_proto::mvccpb::KeyValue;
-use std::sync::Arc;
 
 /// Records held in memory; fails when it comes to one that is not there.
-struct Held {
+struct InMemory {
     records: std::vec::IntoIter<Option<KeyValue>>,
     bytes: u64,
 }
@@ -29,16 +28,20 @@ fn encoded_bytes(record: &KeyValue) -> u64 {
     prost::encoding::message::encoded_len(2, record) as u64
 }
 
-impl Held {
+impl InMemory {
     fn new(records: Vec<KeyValue>) -> Self {
         let bytes = records.iter().map(encoded_bytes).sum();
         Self { records: records.into_iter().map(Some).collect::<Vec<_>>().into_iter(), bytes }
     }
 }
 
-impl Records for Held {
+impl Records for InMemory {
     fn encoded_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    fn held_bytes(&self) -> usize {
+        0
     }
 
     fn awaits_repair(&self) -> bool {
@@ -64,8 +67,8 @@ fn response(records: Vec<KeyValue>, tail: Tail) -> RangeResponse {
     RangeResponse { header: Some(header()), kvs: records, more: tail.more, count: tail.count }
 }
 
-fn turns() -> OwnTurns {
-    OwnTurns::new(&Arc::<Turns>::default(), 1)
+fn connection() -> Opened {
+    Loads::new().unattributed()
 }
 
 async fn collect(stream: ChunkStream) -> Result<Vec<Chunk>, Status> {
@@ -78,7 +81,7 @@ async fn an_answer_is_what_the_generated_code_writes_whatever_its_size() {
         for tail in [Tail { more: false, count: count as i64 }, Tail { more: true, count: 1 << 40 }] {
             let records: Vec<KeyValue> = (0..count).map(|number| record(number, value_bytes)).collect();
             let expected = framed(&response(records.clone(), tail));
-            let bytes = match answer_records(&header(), Held::new(records), tail, turns).unwrap() {
+            let bytes = match answer_records(&header(), InMemory::new(records), tail, &connection()).unwrap() {
                 Reply::Message(bytes) => {
                     assert!(bytes.len() < WHOLE_BYTES_MAX as usize + 1_000);
                     bytes
@@ -97,11 +100,12 @@ async fn an_answer_is_what_the_generated_code_writes_whatever_its_size() {
 
 #[tokio::test]
 async fn a_record_that_cannot_be_read_ends_the_answer() {
-    let mut held = Held::new((0..1_000).map(|number| record(number, 1_000)).collect());
+    let mut held = InMemory::new((0..1_000).map(|number| record(number, 1_000)).collect());
     let mut records: Vec<_> = held.records.collect();
     records[700] = None;
     held.records = records.into_iter();
-    let Reply::Stream(stream) = answer_records(&header(), held, Tail { more: false, count: 1_000 }, turns).unwrap()
+    let Reply::Stream(stream) =
+        answer_records(&header(), held, Tail { more: false, count: 1_000 }, &connection()).unwrap()
     else {
         panic!("a megabyte is sent in pieces");
     };
@@ -115,9 +119,9 @@ async fn a_record_that_cannot_be_read_ends_the_answer() {
 async fn more_or_less_than_announced_is_never_sent_as_if_it_were_right() {
     for wrong in [-1i64, 1] {
         for value_bytes in [10, 10_000] {
-            let mut held = Held::new((0..100).map(|number| record(number, value_bytes)).collect());
+            let mut held = InMemory::new((0..100).map(|number| record(number, value_bytes)).collect());
             held.bytes = (held.bytes as i64 + wrong) as u64;
-            let outcome = match answer_records(&header(), held, Tail { more: false, count: 100 }, turns) {
+            let outcome = match answer_records(&header(), held, Tail { more: false, count: 100 }, &connection()) {
                 Ok(Reply::Stream(stream)) => collect(stream).await.map(drop),
                 Ok(Reply::Message(_)) => Ok(()),
                 Err(status) => Err(status),
@@ -132,7 +136,7 @@ async fn a_stream_of_messages_has_the_header_in_the_last() {
     for (count, value_bytes, messages) in [(0, 0, 1), (3, 10, 1), (30, 100_000, 3), (3, 3_000_000, 3)] {
         let records: Vec<KeyValue> = (0..count).map(|number| record(number, value_bytes)).collect();
         let tail = Tail { more: false, count: count as i64 };
-        let chunks = collect(in_messages(header(), Held::new(records.clone()), tail, turns())).await.unwrap();
+        let chunks = collect(in_messages(header(), InMemory::new(records.clone()), tail, &connection())).await.unwrap();
         assert_eq!(chunks.len(), messages, "{count} records of {value_bytes} bytes");
         let mut kvs = Vec::new();
         for (number, chunk) in chunks.iter().enumerate() {

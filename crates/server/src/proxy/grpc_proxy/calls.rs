@@ -4,65 +4,105 @@
 //! which judges every call by itself, so that no client sees what another one may.
 
 use super::cache::Range;
-use super::namespace::Namespace;
-use super::upstream::{only_reads, placed, revision_of, send, whole};
+use super::namespace::{Namespace, TXN_LEVELS_MAX};
+use super::read_ahead::read_ahead;
+use super::upstream::{messages, placed, revision_of, send, whole};
 use super::{Proxy, leases, listing, watch};
-use crate::api::{Reply, Stopping};
+use crate::request::{Origin, Reply, Stopping};
 use bytes::Bytes;
-use futures::stream;
+use futures::{StreamExt, stream};
 use http::HeaderMap;
-use http::header::{CONTENT_LENGTH, HOST, HeaderName};
+use http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
 use hyper::body::Incoming;
 use quorate_member::remote::Messages;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::head::CallHead;
-use quorate_net::grpc::request::{MessageReader, framed_bytes};
+use quorate_net::grpc::request::framed_bytes;
+use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::{Kind, Method};
+use quorate_net::load::{Held, Opened};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use quorate_proto::method::{Kind, Method, Property};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Bytes of one request, as in gRPC-Go, unless `--max-send-bytes` allows more.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
+/// A larger request is not cached, since the cache keeps it.
+const CACHED_REQUEST_BYTES_MAX: usize = 1 << 10;
 /// What says who calls, and what for.
 const IDENTITY: [&str; 3] = ["authorization", "hasleader", "token"];
+
+/// A call on its way through the proxy.
+struct Passing<'a> {
+    proxy: &'a Arc<Proxy>,
+    connection: &'a Opened,
+    method: Method,
+    metadata: HeaderMap,
+    message: Bytes,
+}
 
 /// Answers a call.
 pub(super) async fn answer(
     proxy: &Arc<Proxy>,
+    origin: &Origin,
     method: Method,
     headers: HeaderMap,
     body: Incoming,
     stopping: Stopping,
 ) -> Result<Reply, Status> {
-    let head = CallHead::read(&headers)?;
-    let reader = |bytes_max| MessageReader::new(body, bytes_max, head.encoding);
+    let (head, connection) = (CallHead::read(&headers)?, &origin.connection);
+    let reader = |bytes_max| origin.messages(body, bytes_max, head.encoding);
     match method {
         Method::Watch => {
             // Equal watches are shared by those who are judged alike.
-            Ok(Reply::Stream(watch::watch(proxy.clone(), identity(headers), reader(REQUEST_BYTES_MAX), stopping)))
+            let (metadata, reader) = (identity(&headers), reader(REQUEST_BYTES_MAX));
+            Ok(Reply::Stream(watch::watch(proxy.clone(), connection.clone(), metadata, reader, stopping)))
         }
-        Method::LeaseKeepAlive => {
-            Ok(Reply::Stream(leases::keep_alive(proxy.clone(), identity(headers), reader(REQUEST_BYTES_MAX), stopping)))
-        }
+        Method::LeaseKeepAlive => Ok(Reply::Stream(leases::keep_alive(
+            proxy.clone(),
+            identity(&headers),
+            reader(REQUEST_BYTES_MAX),
+            stopping,
+        ))),
         _ => {
             let bytes_max = proxy.settings.request_bytes_max;
             let message = reader(bytes_max.max(REQUEST_BYTES_MAX)).unary().await?;
+
+            // All clients share the proxy's connections to the members. So a client is charged twice what a member charges, and
+            // runs out of room here before the proxy does there.
+            let decoded = origin.admit(method, &message, TXN_LEVELS_MAX).await?;
+            let copies =
+                connection.hold_request(message.len() + decoded.as_ref().map_or(0, Held::amount)).ok_or(NO_ROOM)?;
+
             let message = placed(proxy, method, message)?;
             if message.len() > bytes_max {
                 let text = format!("trying to send message larger than max ({} vs. {bytes_max})", message.len());
                 return Err(Status::new(Code::ResourceExhausted, text));
             }
-            unary(proxy, method, forwarded(headers), message).await
+            Ok(match unary(Passing { proxy, connection, method, metadata: forwarded(headers), message }).await? {
+                // The member holds the request of a stream for as long as that lasts.
+                Reply::Stream(chunks) if method.kind() != Kind::Unary => {
+                    Reply::Stream(Box::pin(chunks.inspect(move |_| {
+                        let _ = (&decoded, &copies);
+                    })))
+                }
+                reply => reply,
+            })
         }
     }
 }
 
 /// The part of a request's head that says who calls.
-fn identity(headers: HeaderMap) -> HeaderMap {
-    let named = |name: &str| Some((HeaderName::from_bytes(name.as_bytes()).ok()?, headers.get(name)?.clone()));
+fn identity(headers: &HeaderMap) -> HeaderMap {
+    // The copies let the connection's buffer go.
+    let named = |name: &str| {
+        Some((
+            HeaderName::from_bytes(name.as_bytes()).ok()?,
+            HeaderValue::from_bytes(headers.get(name)?.as_bytes()).ok()?,
+        ))
+    };
     IDENTITY.iter().filter_map(|name| named(name)).collect()
 }
 
@@ -75,19 +115,20 @@ fn forwarded(mut headers: HeaderMap) -> HeaderMap {
     headers
 }
 
-async fn unary(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
-    match method {
+async fn unary(call: Passing<'_>) -> Result<Reply, Status> {
+    let proxy = call.proxy;
+    match call.method {
         Method::MemberList if !proxy.settings.listing.advertised.is_empty() => {
-            let list = listing::members(proxy, &metadata).await;
+            let list = listing::members(proxy, &call.metadata).await;
             Ok(Reply::Message(framed_bytes(&list.encode_to_vec())))
         }
-        Method::Range => range(proxy, metadata, message).await,
-        _ if only_reads(method) => ask(proxy, method, metadata, message).await,
-        _ => {
-            let written = written_range(method, &message);
+        Method::Range => range(call).await,
+        method if method.has(Property::ReadOnly) => ask(call).await,
+        method => {
+            let written = written_range(method, &call.message);
             // Before, for whoever gives up waiting; behind, for what was read meanwhile.
             proxy.cache.forget(written.as_ref());
-            let answer = ask(proxy, method, metadata, message).await;
+            let answer = ask(call).await;
             proxy.cache.forget(written.as_ref());
             answer
         }
@@ -105,31 +146,34 @@ fn written_range(method: Method, message: &Bytes) -> Option<Range> {
     }
 }
 
-async fn range(proxy: &Arc<Proxy>, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
-    let is_anonymous = IDENTITY.iter().all(|name| !metadata.contains_key(*name));
-    let request = RangeRequest::decode(message.clone()).ok().filter(|request| request.serializable);
+async fn range(call: Passing<'_>) -> Result<Reply, Status> {
+    let is_anonymous = IDENTITY.iter().all(|name| !call.metadata.contains_key(*name));
+    let request = RangeRequest::decode(call.message.clone()).ok().filter(|request| request.serializable);
     match request {
-        Some(_) if proxy.newest_revision.is_some() => in_order(proxy, metadata, message).await,
+        Some(_) if call.proxy.newest_revision.is_some() => in_order(call).await,
         // What somebody is shown for who they are is shown to nobody else.
-        Some(request) if is_anonymous => {
+        Some(request) if is_anonymous && call.message.len() <= CACHED_REQUEST_BYTES_MAX => {
             let asking = {
-                let (proxy, message) = (proxy.clone(), message.clone());
+                let (proxy, connection, message) = (call.proxy.clone(), call.connection.clone(), call.message.clone());
                 // The answer is for others, too: one caller's deadline is not theirs.
-                async move { whole(&proxy, Method::Range, HeaderMap::new(), message).await }
+                async move {
+                    let answer = whole(&proxy, &connection, Method::Range, HeaderMap::new(), message).await?;
+                    Ok(framed_bytes(&answer))
+                }
             };
-            let answer = proxy.cache.get(message, (request.key, request.range_end), asking).await?;
-            Ok(Reply::Message(framed_bytes(&answer)))
+            Ok(Reply::Message(call.proxy.cache.get(call.message, (request.key, request.range_end), asking).await?))
         }
-        _ => ask(proxy, Method::Range, metadata, message).await,
+        _ => ask(call).await,
     }
 }
 
 /// A serializable range that is no older than anything that was answered before: members that lag behind are passed over.
-async fn in_order(proxy: &Arc<Proxy>, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
-    let newest = proxy.newest_revision.as_ref().expect("asked for in this order only");
-    for _ in 0..=proxy.remote.endpoints().len() {
+async fn in_order(call: Passing<'_>) -> Result<Reply, Status> {
+    let newest = call.proxy.newest_revision.as_ref().expect("asked for in this order only");
+    for _ in 0..=call.proxy.remote.endpoints().len() {
         let wanted = newest.load(Relaxed);
-        let answer = whole(proxy, Method::Range, metadata.clone(), message.clone()).await?;
+        let answer =
+            whole(call.proxy, call.connection, call.method, call.metadata.clone(), call.message.clone()).await?;
         if revision_of(&answer) >= wanted {
             return Ok(Reply::Message(framed_bytes(&answer)));
         }
@@ -139,17 +183,19 @@ async fn in_order(proxy: &Arc<Proxy>, metadata: HeaderMap, message: Bytes) -> Re
 }
 
 /// The answer, in pieces where nothing has to be looked at.
-async fn ask(proxy: &Arc<Proxy>, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Reply, Status> {
+async fn ask(Passing { proxy, connection, method, metadata, message }: Passing<'_>) -> Result<Reply, Status> {
     let is_rewritten = proxy.settings.namespace.is_some() && Namespace::concerns(method);
     let is_followed = proxy.newest_revision.is_some() && method.service() == Method::Range.service();
     if method.kind() == Kind::Unary && (is_rewritten || is_followed) {
-        return Ok(Reply::Message(framed_bytes(&whole(proxy, method, metadata, message).await?)));
+        return Ok(Reply::Message(framed_bytes(&whole(proxy, connection, method, metadata, message).await?)));
     }
+
     let answer = send(proxy, method, &metadata, &message).await?;
-    if is_rewritten {
-        return Ok(Reply::Stream(rewritten(proxy.clone(), method, answer.messages(proxy.settings.answer_bytes_max))));
-    }
-    Ok(Reply::Stream(answer.chunks(proxy.settings.answer_bytes_max)))
+    let chunks = match is_rewritten {
+        true => rewritten(proxy.clone(), method, messages(proxy, connection, answer)),
+        false => answer.chunks(proxy.settings.answer_bytes_max),
+    };
+    Ok(Reply::Stream(read_ahead(chunks, connection.clone())))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {

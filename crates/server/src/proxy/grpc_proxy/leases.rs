@@ -4,23 +4,24 @@
 //! one member does.
 
 use super::{Proxy, passes};
-use crate::api::Stopping;
+use crate::request::Stopping;
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Incoming;
 use quorate_member::remote::Conversation;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::request::{MessageReader, framed_bytes};
+use quorate_net::grpc::request::{MessageReader, decode, framed, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
+use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
+use quorate_proto::method::Method;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Renewals of one stream that wait for their answers; further ones are read when there is room.
-const UNANSWERED_MAX: usize = 1_024;
+/// Renewals of one stream that wait for their answers, as many as a member takes; further ones are read when there is room.
+const UNANSWERED_MAX: usize = 256;
 /// Answers that wait for the client to take them.
 const ANSWERS_MAX: usize = 64;
 /// Pause before the cluster is asked again.
@@ -115,7 +116,11 @@ impl Renewals {
 
     fn read(&mut self, renewal: Option<Result<Bytes, Status>>) -> Result<(), Status> {
         match renewal {
-            Some(renewal) => self.unanswered.push_back(framed_bytes(&renewal?)),
+            Some(renewal) => {
+                // Only the id is kept, whatever else the message holds.
+                let request: LeaseKeepAliveRequest = decode(renewal?, Method::LeaseKeepAlive.shape(), 1)?;
+                self.unanswered.push_back(framed(&request));
+            }
             None => self.is_read = true,
         }
         Ok(())

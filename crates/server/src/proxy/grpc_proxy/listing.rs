@@ -9,12 +9,12 @@ use http::HeaderMap;
 use quorate_member::remote::{Repeat, message_body};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, Member, MemberListResponse, PutRequest, RangeRequest, RangeResponse,
 };
+use quorate_proto::method::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,7 +140,7 @@ async fn call<Q: Message, A: Message + Default>(
     request: &Q,
 ) -> Result<A, Status> {
     let message = placed(proxy, method, request.encode_to_vec().into())?;
-    let answer = whole(proxy, method, metadata.clone(), message).await?;
+    let answer = whole(proxy, &proxy.unattributed, method, metadata.clone(), message).await?;
     A::decode(answer).map_err(|_| Status::new(Code::Internal, "the server's answer is no message"))
 }
 

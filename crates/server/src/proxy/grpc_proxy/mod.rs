@@ -9,6 +9,7 @@ mod leases;
 mod listing;
 mod namespace;
 mod pages;
+mod read_ahead;
 mod settings;
 mod upstream;
 mod watch;
@@ -17,6 +18,7 @@ use crate::api::{response, unknown};
 use crate::http::profiles;
 use crate::proxy::discover::discover;
 use crate::proxy::{block_on, start_flags};
+use crate::request::{Door, Origin};
 use crate::service::tell_ready;
 use cache::Cache;
 use http::{HeaderMap, Request, Response, Version};
@@ -27,18 +29,18 @@ use quorate_member::metrics::Counter;
 use quorate_member::remote::{Remote, RemoteSettings};
 use quorate_member::shutdown::StopSignals;
 use quorate_net::client_threads::ClientThreads;
-use quorate_net::connection;
+use quorate_net::connection::{self, ConnectionInfo, Traffic};
 use quorate_net::grpc::body::{ReplyBody, refused};
 use quorate_net::grpc::failure::NO_LEADER;
 use quorate_net::grpc::head::{content_type, is_grpc};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, ReusePort, accept_all, claim_all, listen_all};
-use quorate_net::load::Loads;
-use quorate_net::method::Method;
+use quorate_net::load::{Loads, Opened};
 use quorate_net::reply::method_not_allowed;
 use quorate_net::tls::{Accepted, Endpoint, Protocol, TlsAcceptor, TlsDialer};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
+use quorate_proto::method::Method;
 use quorate_text::flags::Values;
 use quorate_text::urls::parse_endpoint;
 use settings::Settings;
@@ -60,6 +62,10 @@ const SYNC_PATIENCE: Duration = Duration::from_secs(5);
 struct Proxy {
     settings: Settings,
     remote: Remote,
+    /// The memory that clients hold.
+    loads: Arc<Loads>,
+    /// Counts the answers that several clients share.
+    unattributed: Opened,
     cache: Arc<Cache>,
     shares: watch::Shares,
     /// With `--experimental-serializable-ordering`: the newest revision that was answered.
@@ -100,7 +106,10 @@ async fn run(flags: &Values) -> Result<(), String> {
         keep_alive: settings.keep_alive,
         pings_idle: settings.pings_idle,
     };
+    let loads = Loads::new();
     let proxy = Arc::new(Proxy {
+        unattributed: loads.unattributed(),
+        loads,
         remote: Remote::new(remote, endpoints, settings.answer_bytes_max),
         cache: Arc::default(),
         shares: watch::Shares::default(),
@@ -142,13 +151,17 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     let (stop, stopped) = signal::channel(false);
     let accepting = |listener: Listener, only_pages: bool| {
         let (proxy, stopping, connection) = (proxy.clone(), stopped.clone(), settings.connection);
-        let (room, loads) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Loads::new());
+        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let serve = move |accepted: Accepted| {
-            let (proxy, loads, stopping) = (proxy.clone(), loads.clone(), stopping.clone());
+            let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
-                let answer = move |request, stopping| answer(proxy.clone(), request, stopping, only_pages);
+                let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
+                let origin = Origin::new(Door::Grpc, &info);
+                let answer =
+                    move |request, stopping| answer(proxy.clone(), origin.clone(), request, stopping, only_pages);
                 // A broken connection is its client's own matter.
-                let _ = connection::serve(connection, loads, accepted.stream, answer, stopping).await;
+                let _ =
+                    connection::serve_client(connection, load, &info, accepted.stream, (answer, None), stopping).await;
             }
         };
         let stopped = stopped.clone();
@@ -182,6 +195,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
 
 async fn answer(
     proxy: Arc<Proxy>,
+    origin: Origin,
     request: Request<Incoming>,
     stopping: signal::Receiver<bool>,
     only_pages: bool,
@@ -203,7 +217,7 @@ async fn answer(
     let Some(method) = Method::find(path) else { return refused(&unknown(path)) };
     proxy.calls[method as usize].increment();
     let (parts, body) = request.into_parts();
-    let outcome = calls::answer(&proxy, method, parts.headers, body, stopping).await;
+    let outcome = calls::answer(&proxy, &origin, method, parts.headers, body, stopping).await;
     if proxy.settings.logs_calls {
         let code = outcome.as_ref().err().map_or("OK", |status| status.code.name());
         tracing::info!(method = method.path(), code, "a call was answered");
@@ -216,7 +230,8 @@ async fn recover_order(proxy: &Proxy) {
     tracing::info!("waiting for linearized read from cluster to recover ordering");
     let request = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
     while let Err(status) =
-        upstream::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into()).await
+        upstream::whole(proxy, &proxy.unattributed, Method::Range, HeaderMap::new(), request.encode_to_vec().into())
+            .await
     {
         tracing::warn!(error = &*status.message, "ordering recovery failed, retrying in 1s");
         tokio::time::sleep(Duration::from_secs(1)).await;

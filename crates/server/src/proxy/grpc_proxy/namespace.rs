@@ -6,7 +6,6 @@ use bytes::Bytes;
 use quorate_net::grpc::failure::KEY_NOT_PROVIDED;
 use quorate_net::grpc::request::decode;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -14,11 +13,12 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseTimeToLiveResponse, PutRequest, PutResponse, RangeRequest,
     RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
+use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::range::prefix_end;
 
 /// Levels of transactions in each other; the cluster has its own, lower bound.
-const TXN_LEVELS_MAX: usize = 1_024;
+pub(super) const TXN_LEVELS_MAX: usize = 1_024;
 
 /// See the module.
 pub(super) struct Namespace {

@@ -1,7 +1,7 @@
 //! What the proxy serves over plain HTTP: its health and the cluster's, its figures and a member's.
 
 use super::{Proxy, upstream};
-use crate::metrics_page::{figures, method_labels};
+use crate::metrics_page::{client_memory, figures, method_labels};
 use http::header::HeaderValue;
 use http::{HeaderMap, Response, StatusCode};
 use quorate_member::metrics::exposition::Exposition;
@@ -10,16 +10,17 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
 use quorate_net::reply::{JSON, content, not_found, refusal};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use quorate_proto::method::Method;
 use quorate_text::urls::parse as parse_url;
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4");
@@ -31,6 +32,9 @@ const READ_PATIENCE: Duration = Duration::from_secs(1);
 const WATCH_PATIENCE: Duration = Duration::from_secs(3);
 /// How long a member may take to show its figures.
 const PAGE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Pages that are being fetched from members. Each takes a connection and is held whole.
+static FETCHES: Semaphore = Semaphore::const_new(64);
 
 /// Answers a request that is no call.
 pub(super) async fn answer(proxy: &Arc<Proxy>, path: &str) -> Response<ReplyBody> {
@@ -57,7 +61,8 @@ fn health(result: Result<(), String>, path: &str) -> Response<ReplyBody> {
 /// Whether the cluster answers a read that a majority stands for.
 async fn cluster_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), count_only: true, ..RangeRequest::default() };
-    let asking = upstream::whole(proxy, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
+    let asking =
+        upstream::whole(proxy, &proxy.unattributed, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
     match timeout(READ_PATIENCE, asking).await {
         Ok(Ok(_)) => Ok(()),
         // Who has users judges everybody who asks: it is alive.
@@ -86,6 +91,9 @@ async fn proxy_health(proxy: &Arc<Proxy>) -> Result<(), String> {
 
 /// The figures of one of the members.
 async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
+    let Ok(_permit) = FETCHES.try_acquire() else {
+        return refusal(StatusCode::TOO_MANY_REQUESTS, "too many requests\n");
+    };
     for endpoint in proxy.remote.endpoints() {
         let Ok(address) = parse_url(&endpoint) else { continue };
         match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_PATIENCE).await {
@@ -116,6 +124,7 @@ fn own_metrics(proxy: &Proxy) -> String {
     .show(proxy.shares.events_spared.load(Relaxed));
     out.counter("grpc_server_started_total", "Total number of RPCs started on the server.")
         .show_each(Method::ALL.iter().map(|&method| (method_labels(method), proxy.calls[method as usize].get())));
+    client_memory(&mut out, &proxy.loads);
     figures(&mut out, ClientThreads::only_this().tasks());
     out.finish()
 }

@@ -3,13 +3,18 @@
 use super::Proxy;
 use bytes::Bytes;
 use http::HeaderMap;
-use quorate_member::remote::{Answer, Repeat, message_body};
+use quorate_member::remote::{Answer, Messages, Repeat, message_body};
 use quorate_net::grpc::request::framed_bytes;
 use quorate_net::grpc::status::Status;
-use quorate_net::method::Method;
+use quorate_net::load::Opened;
+use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::CompactionResponse;
+use quorate_proto::method::{Method, Property};
 use std::sync::atomic::Ordering::Relaxed;
+
+/// The largest answer that is held whole. Rewriting it takes two more copies.
+const WHOLE_BYTES_MAX: usize = 256 << 20;
 
 /// A request as the cluster gets it: with `--namespace`, in it.
 pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
@@ -17,33 +22,6 @@ pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<By
         Some(namespace) => namespace.request(method, message),
         None => Ok(message),
     }
-}
-
-/// Whether asking twice changes nothing.
-pub(super) fn only_reads(method: Method) -> bool {
-    use Method::*;
-    matches!(
-        method,
-        Range
-            | RangeStream
-            | LeaseTimeToLive
-            | LeaseLeases
-            | MemberList
-            | Status
-            | Hash
-            | HashKv
-            | Snapshot
-            | AuthStatus
-            | UserGet
-            | UserList
-            | RoleGet
-            | RoleList
-            | Leader
-            | Observe
-            | HealthCheck
-            | HealthList
-            | HealthWatch
-    )
 }
 
 /// The revision in an answer's header, which all of them have at the same place.
@@ -60,13 +38,29 @@ pub(super) async fn send(
     message: &Bytes,
 ) -> Result<Answer, Status> {
     let message = framed_bytes(message);
-    let repeat = if only_reads(method) { Repeat::Harmless(message.clone()) } else { Repeat::Never };
+    let repeat = if method.has(Property::ReadOnly) { Repeat::Harmless(message.clone()) } else { Repeat::Never };
     proxy.remote.send(method, metadata, message_body(message), repeat).await
 }
 
+/// The messages of an answer that the proxy must hold whole. They count for `connection`.
+pub(super) fn messages(proxy: &Proxy, connection: &Opened, answer: Answer) -> Messages {
+    let mut messages = answer.messages(proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX));
+    messages.count_for(connection.clone());
+    messages
+}
+
 /// The whole answer to a unary call, as the client gets it.
-pub(super) async fn whole(proxy: &Proxy, method: Method, metadata: HeaderMap, message: Bytes) -> Result<Bytes, Status> {
-    let answer = send(proxy, method, &metadata, &message).await?.only(proxy.settings.answer_bytes_max).await?;
+pub(super) async fn whole(
+    proxy: &Proxy,
+    connection: &Opened,
+    method: Method,
+    metadata: HeaderMap,
+    message: Bytes,
+) -> Result<Bytes, Status> {
+    let answer = messages(proxy, connection, send(proxy, method, &metadata, &message).await?).only().await?;
+    turns::next(connection.number()).await;
+    turns::made(answer.len() as u64);
+
     if let Some(newest) = &proxy.newest_revision {
         newest.fetch_max(revision_of(&answer), Relaxed);
     }

@@ -232,6 +232,7 @@ impl World {
                         id: 0,
                         operation: Some(Operation::LeaseExpire(expire)),
                         caller: None,
+                        allowance: None,
                     }]),
                 );
             }

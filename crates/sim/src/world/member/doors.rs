@@ -32,7 +32,7 @@ impl World {
         process.next_command += 1;
         process.waiters.insert(id, call);
         let caller = self.calls[call].caller.clone();
-        let command = Command { id, operation: Some(operation), caller };
+        let command = Command { id, operation: Some(operation), caller, allowance: None };
         if self.options.plant == Some(Plant::ProposeTwice) && self.random.below(50) == 0 {
             self.planted += 1;
             self.tell(member, Input::Propose(vec![command.clone()]));

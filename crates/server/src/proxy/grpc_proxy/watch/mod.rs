@@ -17,12 +17,18 @@ use hyper::body::Incoming;
 use outbox::{Outbox, Told};
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, MessageReader, put_frame_head};
+use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, MessageReader, decode, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::load::{Held, Opened, What};
+use quorate_net::shares::Need;
+use quorate_net::turns;
 use quorate_proto::Message;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
-use shares::{Watcher, begin};
+use quorate_proto::method::Method;
+use shares::{WATCHER_WORK, Watcher, begin};
 use source::{Source, Terms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -31,6 +37,10 @@ use tokio::sync::{Notify, oneshot, watch};
 
 /// Watchers of one stream at the most.
 const WATCHERS_MAX: usize = 65_536;
+/// The memory of a watcher beside its terms.
+const WATCHER_BYTES: usize = 1 << 10;
+/// Ending a watcher, and perhaps its watch at the cluster, takes as long as making so many bytes of an answer.
+const SOURCE_END_WORK: usize = 16 << 10;
 /// The id of a watcher that does not stand, and of an answer about all of them.
 const NO_WATCHER: i64 = -1;
 /// A response up to this size is sent in one piece with its head; a larger one is not copied.
@@ -39,11 +49,12 @@ const JOINED_BYTES_MAX: usize = 4_096;
 /// Serves a stream of watches until its client, or the proxy, has enough.
 pub(super) fn watch(
     proxy: Arc<Proxy>,
+    connection: Opened,
     metadata: HeaderMap,
     reader: MessageReader<Incoming>,
     stopping: watch::Receiver<bool>,
 ) -> ChunkStream {
-    let outbox = Arc::new(Outbox::default());
+    let outbox = Arc::new(Outbox::new(connection));
     let pending = Arc::new(Mutex::new(Pending::default()));
     let client = Client {
         proxy,
@@ -51,6 +62,7 @@ pub(super) fn watch(
         outbox: outbox.clone(),
         pending: pending.clone(),
         watchers: BTreeMap::new(),
+        standing: 0,
         next_id: 0,
         header: ResponseHeader::default(),
     };
@@ -136,10 +148,18 @@ impl Pending {
 
 /// What a client's stream keeps of a watcher.
 struct WatcherHandle {
+    serial: u64,
     /// Dropped or true: the client has enough.
     stop: watch::Sender<bool>,
     asked: Arc<Notify>,
     terms: Arc<Terms>,
+    _held: Held,
+}
+
+impl WatcherHandle {
+    fn has_ended(&self) -> bool {
+        self.stop.receiver_count() == 0
+    }
 }
 
 struct Client {
@@ -148,6 +168,8 @@ struct Client {
     outbox: Arc<Outbox>,
     pending: Arc<Mutex<Pending>>,
     watchers: BTreeMap<i64, WatcherHandle>,
+    /// How many watchers there were when the ended ones were last forgotten.
+    standing: usize,
     next_id: i64,
     /// Of the newest watcher's creation.
     header: ResponseHeader,
@@ -156,16 +178,23 @@ struct Client {
 impl Client {
     /// Forgets watchers that the cluster ended.
     fn forget_ended(&mut self) {
-        self.watchers.retain(|_, held| held.stop.receiver_count() > 0);
+        turns::made(WATCHER_WORK * self.watchers.len() as u64);
+        self.watchers.retain(|_, held| !held.has_ended());
+        self.standing = self.watchers.len();
+    }
+
+    fn stands(&self, id: i64) -> bool {
+        self.watchers.get(&id).is_some_and(|held| !held.has_ended())
     }
 
     async fn run(mut self, mut reader: MessageReader<Incoming>, mut stopping: watch::Receiver<bool>) {
         let outbox = self.outbox.clone();
         let reading = async {
             while let Some(message) = poll_fn(|cx| reader.poll_message(cx)).await {
+                turns::next(outbox.connection.number()).await;
                 let request = message.and_then(|bytes| {
-                    WatchRequest::decode(bytes)
-                        .map_err(|_| Status::new(Code::Internal, "grpc: error unmarshalling request"))
+                    turns::made(WATCHER_WORK + bytes.len() as u64);
+                    decode(bytes, Method::Watch.shape(), 1)
                 });
                 match request {
                     Ok(request) => self.take(request).await,
@@ -183,9 +212,12 @@ impl Client {
                 outbox.close(Some(Status::new(Code::Unavailable, "the proxy is stopping")));
             }
         }
+
         for held in std::mem::take(&mut self.watchers).into_values() {
+            turns::next(outbox.connection.number()).await;
+            turns::made((SOURCE_END_WORK + held.terms.bytes()) as u64);
             drop(held.stop);
-            self.proxy.shares.sweep(&held.terms);
+            self.proxy.shares.leave(&held.terms, held.serial);
         }
     }
 
@@ -200,54 +232,78 @@ impl Client {
 
     /// Creates a watcher, and waits until it stands: clients tell answers apart by their order.
     async fn create(&mut self, request: WatchCreateRequest) {
-        self.forget_ended();
-        while self.watchers.contains_key(&self.next_id) {
+        // A pass over all watchers is paid for by those that were made since the last one.
+        if self.watchers.len() >= (2 * self.standing).min(WATCHERS_MAX) {
+            self.forget_ended();
+        }
+        while self.stands(self.next_id) {
             self.next_id += 1;
         }
         let id = if request.watch_id == 0 { self.next_id } else { request.watch_id };
-        let refusal = if self.watchers.contains_key(&id) {
-            "mvcc: duplicate watch ID provided on the WatchStream"
-        } else if self.watchers.len() >= WATCHERS_MAX {
-            "too many watchers on one stream"
-        } else {
-            ""
-        };
-        if !refusal.is_empty() {
-            let refused = WatchResponse {
-                header: Some(self.header),
-                watch_id: NO_WATCHER,
-                created: true,
-                canceled: true,
-                cancel_reason: refusal.to_owned(),
-                ..WatchResponse::default()
-            };
-            return self.outbox.put(Told::Whole(refused.encode_to_vec().into())).await;
+        let (start_revision, terms) = (request.start_revision, self.terms(request));
+        if self.stands(id) {
+            return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
         }
-        let start_revision = request.start_revision;
-        let mut request = WatchCreateRequest { start_revision: 0, watch_id: 0, ..request };
+        if self.watchers.len() >= WATCHERS_MAX {
+            return self.refuse("too many watchers on one stream").await;
+        }
+
+        let client = &self.outbox.connection;
+        let held = client.take(What::Watchers, WATCHER_BYTES + 2 * terms.bytes(), || Need::Ordinary);
+        let source = Source::new(self.proxy.clone(), client, terms.clone(), start_revision, false);
+        let Some((_held, source)) = held.zip(source) else {
+            return self.refuse(&TOO_MANY_REQUESTS.message).await;
+        };
+
+        let (serial, (stop, stopped), asked) =
+            (self.proxy.shares.new_serial(), watch::channel(false), Arc::new(Notify::new()));
+        let watcher = Watcher::new(id, serial, self.outbox.clone(), stopped, asked.clone());
+        let (created, stands) = oneshot::channel();
+        // It is listed first, so that it leaves with the client also if that hangs up now.
+        self.watchers.insert(id, WatcherHandle { serial, stop, asked, terms, _held });
+        begin(self.proxy.clone(), source, watcher, Some(created));
+        match stands.await {
+            Ok(header) => {
+                self.header = header;
+                self.next_id += i64::from(id == self.next_id);
+            }
+            Err(_) => drop(self.watchers.remove(&id)),
+        }
+    }
+
+    /// The terms of a request. They are copies, since the message may be far larger than they are.
+    fn terms(&self, request: WatchCreateRequest) -> Arc<Terms> {
+        let known = [FilterType::Noput as i32, FilterType::Nodelete as i32];
+        let mut request = WatchCreateRequest {
+            key: Bytes::copy_from_slice(&request.key),
+            range_end: Bytes::copy_from_slice(&request.range_end),
+            filters: known.into_iter().filter(|filter| request.filters.contains(filter)).collect(),
+            start_revision: 0,
+            watch_id: 0,
+            ..request
+        };
         if let Some(namespace) = &self.proxy.settings.namespace {
             namespace.watch(&mut request);
         }
-        let terms = Arc::new(Terms { request, metadata: self.metadata.clone() });
-        let (stop, stopped) = watch::channel(false);
-        let asked = Arc::new(Notify::new());
-        let watcher = Watcher::new(id, self.outbox.clone(), stopped, asked.clone());
-        let source = Source::new(self.proxy.clone(), terms.clone(), start_revision, false);
-        let (created, stands) = oneshot::channel();
-        begin(self.proxy.clone(), source, watcher, Some(created));
-        if let Ok(header) = stands.await {
-            self.header = header;
-            self.watchers.insert(id, WatcherHandle { stop, asked, terms });
-            if id == self.next_id {
-                self.next_id += 1;
-            }
-        }
+        Arc::new(Terms { request, metadata: self.metadata.clone() })
+    }
+
+    async fn refuse(&self, reason: &str) {
+        let refused = WatchResponse {
+            header: Some(self.header),
+            watch_id: NO_WATCHER,
+            created: true,
+            canceled: true,
+            cancel_reason: reason.to_owned(),
+            ..WatchResponse::default()
+        };
+        self.outbox.put(Told::Whole(refused.encode_to_vec().into())).await;
     }
 
     async fn cancel(&mut self, id: i64) {
         let Some(held) = self.watchers.remove(&id) else { return };
         let _ = held.stop.send(true);
-        self.proxy.shares.sweep(&held.terms);
+        self.proxy.shares.leave(&held.terms, held.serial);
         let cancelled = WatchResponse { header: Some(self.header), canceled: true, ..WatchResponse::default() };
         self.outbox.put(Told::Response(id, cancelled.encode_to_vec().into())).await;
     }
@@ -260,6 +316,7 @@ impl Client {
         }
         *self.pending.lock() = Pending { missing: self.watchers.keys().copied().collect(), lowest: None };
         for held in self.watchers.values() {
+            turns::made(held.terms.bytes() as u64);
             held.asked.notify_one();
             self.proxy.shares.ask_progress(&held.terms);
         }

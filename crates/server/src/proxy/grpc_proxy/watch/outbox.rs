@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_net::grpc::status::Status;
+use quorate_net::load::{Held, Opened};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use std::collections::VecDeque;
 use tokio::sync::Notify;
@@ -36,37 +37,61 @@ impl Told {
 
 #[derive(Default)]
 struct State {
-    queue: VecDeque<Told>,
+    /// Each with the client's part of its bytes.
+    queue: VecDeque<(Told, usize)>,
     bytes: usize,
+    /// The client's part of the bytes, which it shares with others, and the permit for that.
+    own_bytes: usize,
+    held: Option<Held>,
     /// Nobody reads any more, or the stream ends with `failure` once all is told.
     is_closed: bool,
     failure: Option<Status>,
 }
 
 impl State {
+    fn count(&mut self, connection: &Opened) {
+        self.held = None;
+        self.held = connection.waits(self.own_bytes);
+    }
+
     fn is_full(&self) -> bool {
         self.queue.len() >= MESSAGES_MAX || self.bytes >= BYTES_MAX
     }
 }
 
 /// See the module.
-#[derive(Default)]
 pub(super) struct Outbox {
+    /// The client.
+    pub(super) connection: Opened,
     state: Mutex<State>,
     /// Something was put in, or the end came.
     filled: Notify,
     /// Something was taken out, or the end came.
     emptied: Notify,
+    ended: Notify,
 }
 
 impl Outbox {
-    /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
-    pub(super) fn try_put(&self, told: Told) -> Result<(), Told> {
-        self.offer([told]).map_err(|[told]| told)
+    pub(super) fn new(connection: Opened) -> Self {
+        Self {
+            connection,
+            state: Mutex::default(),
+            filled: Notify::new(),
+            emptied: Notify::new(),
+            ended: Notify::new(),
+        }
     }
 
-    /// Puts all in, or nothing if there is no room; they come back then.
-    pub(super) fn offer<All: AsRef<[Told]> + IntoIterator<Item = Told>>(&self, all: All) -> Result<(), All> {
+    /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
+    pub(super) fn try_put(&self, told: Told) -> Result<(), Told> {
+        self.offer([told], 1).map_err(|[told]| told)
+    }
+
+    /// Puts all in, or nothing if there is no room; they come back then. `sharers`: how many watchers get the same bytes.
+    pub(super) fn offer<All>(&self, all: All, sharers: usize) -> Result<(), All>
+    where
+        All: AsRef<[Told]> + IntoIterator<Item = Told>,
+    {
         let mut state = self.state.lock();
         if state.is_closed || all.as_ref().is_empty() {
             return Ok(());
@@ -74,8 +99,13 @@ impl Outbox {
         if state.is_full() {
             return Err(all);
         }
-        state.bytes += all.as_ref().iter().map(Told::bytes).sum::<usize>();
-        state.queue.extend(all);
+        for told in all {
+            let own_bytes = size_of::<Told>() + told.bytes() / sharers;
+            state.bytes += told.bytes();
+            state.own_bytes += own_bytes;
+            state.queue.push_back((told, own_bytes));
+        }
+        state.count(&self.connection);
         drop(state);
         self.filled.notify_one();
         Ok(())
@@ -98,10 +128,13 @@ impl Outbox {
         loop {
             {
                 let mut state = self.state.lock();
-                if let Some(told) = state.queue.pop_front() {
+                if let Some((told, own_bytes)) = state.queue.pop_front() {
                     state.bytes -= told.bytes();
+                    state.own_bytes -= own_bytes;
+                    state.count(&self.connection);
                     drop(state);
-                    self.emptied.notify_waiters();
+                    // Each taken message makes room for one. Waking all would cost the square of their number.
+                    self.emptied.notify_one();
                     return Some(Ok(told));
                 }
                 if state.is_closed {
@@ -122,16 +155,17 @@ impl Outbox {
         drop(state);
         self.filled.notify_one();
         self.emptied.notify_waiters();
+        self.ended.notify_waiters();
     }
 
     /// Returns when the stream is over.
     pub(super) async fn closed(&self) {
         loop {
-            let emptied = self.emptied.notified();
+            let ended = self.ended.notified();
             if self.state.lock().is_closed {
                 return;
             }
-            emptied.await;
+            ended.await;
         }
     }
 }
@@ -148,7 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn full_means_wait() {
-        let outbox = Arc::new(Outbox::default());
+        let outbox = Arc::new(Outbox::new(quorate_net::load::Loads::new().unattributed()));
         assert_eq!(outbox.try_put(told(0, BYTES_MAX)), Ok(()));
         assert_eq!(outbox.try_put(told(1, 1)), Err(told(1, 1)), "too many bytes");
         let putting = tokio::spawn({
@@ -166,7 +200,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_comes_after_what_waits() {
-        let outbox = Outbox::default();
+        let outbox = Outbox::new(quorate_net::load::Loads::new().unattributed());
         outbox.try_put(told(1, 1)).expect("room");
         let status = Status::new(Code::Unavailable, "gone");
         outbox.close(Some(status.clone()));

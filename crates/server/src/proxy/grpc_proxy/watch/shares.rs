@@ -8,10 +8,14 @@
 use super::outbox::{Outbox, Told};
 use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
 use crate::proxy::grpc_proxy::Proxy;
+use crate::proxy::grpc_proxy::read_ahead::counted;
 use parking_lot::Mutex;
+use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
+use quorate_net::shares::NO_CONNECTION;
+use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -21,9 +25,14 @@ use tokio::sync::{Notify, oneshot, watch};
 const ALONE_LOOK_INTERVAL: Duration = Duration::from_millis(200);
 const ALONE_LOOK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
+/// Telling a watcher something takes as long as making so many bytes of an answer.
+pub(super) const WATCHER_WORK: u64 = 512;
+
 /// A client's watch.
 pub(super) struct Watcher {
     pub(super) id: i64,
+    /// Tells it from the watchers of all clients.
+    serial: u64,
     pub(super) outbox: Arc<Outbox>,
     /// Turns true, or loses its sender, when the client has enough.
     pub(super) stop: watch::Receiver<bool>,
@@ -34,8 +43,14 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn new(id: i64, outbox: Arc<Outbox>, stop: watch::Receiver<bool>, asked: Arc<Notify>) -> Self {
-        Self { id, outbox, stop, asked, next: 0 }
+    pub(super) fn new(
+        id: i64,
+        serial: u64,
+        outbox: Arc<Outbox>,
+        stop: watch::Receiver<bool>,
+        asked: Arc<Notify>,
+    ) -> Self {
+        Self { id, serial, outbox, stop, asked, next: 0 }
     }
 
     fn is_over(&self) -> bool {
@@ -65,7 +80,8 @@ impl Watcher {
 struct Share {
     /// Everything up to this revision was given to all of them.
     position: i64,
-    watchers: Vec<Watcher>,
+    /// By their serial numbers.
+    watchers: BTreeMap<u64, Watcher>,
     /// Somebody wants to know how far it is, or nobody is left.
     woken: Arc<Notify>,
 }
@@ -74,6 +90,7 @@ struct Share {
 #[derive(Default)]
 pub(in crate::proxy::grpc_proxy) struct Shares {
     shares: Mutex<HashMap<Arc<Terms>, Share>>,
+    serials: AtomicU64,
     /// Responses that the cluster did not have to send once more.
     pub(in crate::proxy::grpc_proxy) events_spared: AtomicU64,
 }
@@ -84,10 +101,15 @@ impl Shares {
         self.shares.lock().values().map(|share| share.watchers.len().saturating_sub(1) as u64).sum()
     }
 
-    /// Lets those go whose clients have enough.
-    pub(super) fn sweep(&self, terms: &Terms) {
+    /// A number that no watcher has had.
+    pub(super) fn new_serial(&self) -> u64 {
+        self.serials.fetch_add(1, Relaxed)
+    }
+
+    /// Lets a watcher go whose client has enough.
+    pub(super) fn leave(&self, terms: &Terms, serial: u64) {
         if let Some(share) = self.shares.lock().get_mut(terms) {
-            share.watchers.retain(|watcher| !watcher.is_over());
+            share.watchers.remove(&serial);
             if share.watchers.is_empty() {
                 share.woken.notify_one();
             }
@@ -110,13 +132,14 @@ impl Shares {
         watcher.next = source.position() + 1;
         match shares.get_mut(&source.terms) {
             Some(share) if share.position <= source.position() => {
-                share.watchers.push(watcher);
+                share.watchers.insert(watcher.serial, watcher);
                 Joined::Shared
             }
             Some(_) => Joined::NotYet(watcher),
             None => {
                 let woken = Arc::new(Notify::new());
-                let share = Share { position: source.position(), watchers: vec![watcher], woken: woken.clone() };
+                let watchers = BTreeMap::from([(watcher.serial, watcher)]);
+                let share = Share { position: source.position(), watchers, woken: woken.clone() };
                 shares.insert(source.terms.clone(), share);
                 Joined::First(woken)
             }
@@ -189,7 +212,7 @@ async fn serve_alone(
         for told in told {
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = outbox.put(told) => {}
+                () = counted(&outbox.connection, outbox.put(told)) => {}
             }
         }
         watcher.next = source.position() + 1;
@@ -233,8 +256,10 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
             }
             heard = source.hear() => heard,
         };
+        turns::next(NO_CONNECTION).await;
         let mut shares = proxy.shares.shares.lock();
         let Some(share) = shares.get_mut(&source.terms) else { return };
+        turns::made(WATCHER_WORK * share.watchers.len() as u64);
         match heard {
             Ok(Heard::Nothing) if share.watchers.is_empty() => {
                 shares.remove(&source.terms);
@@ -251,8 +276,11 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
                 }
                 drop(shares);
                 for watcher in slow {
-                    let own = Source::new(proxy.clone(), source.terms.clone(), watcher.next, true);
-                    begin(proxy.clone(), own, watcher, None);
+                    let (client, terms) = (&watcher.outbox.connection, source.terms.clone());
+                    match Source::new(proxy.clone(), client, terms, watcher.next, true) {
+                        Some(own) => begin(proxy.clone(), own, watcher, None),
+                        None => watcher.outbox.close(Some(TOO_MANY_REQUESTS)),
+                    }
                 }
                 if !is_left {
                     return;
@@ -260,7 +288,7 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
             }
             Ok(Heard::Progress { part, was_asked_for }) => {
                 share.position = source.position();
-                for watcher in &share.watchers {
+                for watcher in share.watchers.values() {
                     // Whoever has no room for it is not done with what came before.
                     let _ = watcher.outbox.try_put(told_progress(watcher.id, part.clone(), was_asked_for));
                 }
@@ -281,22 +309,19 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
 }
 
 fn end(share: Option<Share>, tell: impl FnMut(Watcher)) {
-    share.into_iter().flat_map(|share| share.watchers).for_each(tell);
+    share.into_iter().flat_map(|share| share.watchers.into_values()).for_each(tell);
 }
 
 /// Gives every watcher its part; those whose clients are slow are taken out, with nothing of it.
 fn hand_out(share: &mut Share, next: i64, parts: &[Part], first: i64) -> Vec<Watcher> {
-    let mut slow = Vec::new();
-    for mut watcher in std::mem::take(&mut share.watchers) {
-        if watcher.is_over() {
-            continue;
-        }
-        if watcher.outbox.offer(watcher.told(parts, first)).is_ok() {
+    let sharers = share.watchers.len();
+    let mut leaving = Vec::new();
+    for watcher in share.watchers.values_mut() {
+        if !watcher.is_over() && watcher.outbox.offer(watcher.told(parts, first), sharers).is_ok() {
             watcher.next = watcher.next.max(next);
-            share.watchers.push(watcher);
         } else {
-            slow.push(watcher);
+            leaving.push(watcher.serial);
         }
     }
-    slow
+    leaving.iter().filter_map(|serial| share.watchers.remove(serial)).filter(|watcher| !watcher.is_over()).collect()
 }

@@ -5,16 +5,18 @@
 
 use crate::proxy::grpc_proxy::{Proxy, passes};
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use quorate_member::remote::Conversation;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::method::Method;
+use quorate_net::load::{Held, Opened, What};
+use quorate_net::shares::Need;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use quorate_proto::method::Method;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,8 @@ use std::time::Duration;
 /// Pause before the cluster is asked again; it doubles up to the other.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The memory of a watch at the cluster, with its tasks and its stream, beside its terms.
+const SOURCE_BYTES: usize = 6 << 10;
 /// The id under which a server answers requests for progress.
 const ALL_WATCHERS: i64 = -1;
 
@@ -33,12 +37,22 @@ pub(super) struct Terms {
     pub(super) metadata: HeaderMap,
 }
 
+impl Terms {
+    /// The memory of one copy of them.
+    pub(super) fn bytes(&self) -> usize {
+        let metadata: usize = self.metadata.values().map(HeaderValue::len).sum();
+        self.request.key.len() + self.request.range_end.len() + metadata
+    }
+}
+
 impl Eq for Terms {}
 
 impl Hash for Terms {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.request.key.hash(state);
         self.request.range_end.hash(state);
+        self.request.filters.hash(state);
+        self.metadata.values().for_each(|value| value.hash(state));
     }
 }
 
@@ -77,12 +91,20 @@ pub(super) struct Source {
     /// Fragments of a response whose last one is still to come.
     fragments: Vec<Part>,
     pause: Duration,
+    _held: Held,
 }
 
 impl Source {
-    /// Nothing is asked before [`Self::hear`].
-    pub(super) fn new(proxy: Arc<Proxy>, terms: Arc<Terms>, start_revision: i64, is_created: bool) -> Self {
-        Self {
+    /// Nothing is asked before [`Self::hear`]. `None`: the client that needs it has no room.
+    pub(super) fn new(
+        proxy: Arc<Proxy>,
+        client: &Opened,
+        terms: Arc<Terms>,
+        start_revision: i64,
+        is_created: bool,
+    ) -> Option<Self> {
+        let _held = client.take(What::Watchers, SOURCE_BYTES + 2 * terms.bytes(), || Need::Ordinary)?;
+        Some(Self {
             proxy,
             terms,
             next: start_revision,
@@ -91,7 +113,8 @@ impl Source {
             connection: None,
             fragments: Vec::new(),
             pause: RETRY_PAUSE,
-        }
+            _held,
+        })
     }
 
     /// The revision up to which everything was heard.
@@ -118,7 +141,8 @@ impl Source {
         let message = match &mut self.connection {
             Some(connection) => connection.answers.next().await,
             None => match self.connect().await {
-                Ok(connection) => {
+                Ok(mut connection) => {
+                    connection.answers.count_for(self.proxy.unattributed.clone());
                     self.connection = Some(connection);
                     return Ok(Heard::Nothing);
                 }

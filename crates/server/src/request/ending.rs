@@ -1,6 +1,6 @@
 //! What ends an answer that has no end of its own: the server stops, or a leader that the caller insists on is gone.
 
-use crate::api::{Call, ClientSurface, Reply};
+use super::{Gate, Reply, Request};
 use futures::stream::poll_fn;
 use quorate_net::grpc::body::ChunkStream;
 use quorate_net::grpc::failure::{NO_LEADER, STOPPED};
@@ -16,45 +16,55 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
 
 /// Watches for the end.
-pub(super) struct Ending {
-    surface: Arc<ClientSurface>,
+pub(crate) struct Ending {
+    gate: Arc<Gate>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     leader_looks: Option<Interval>,
     looks_without_leader: u32,
 }
 
 /// Returns when the server stops.
-pub(super) async fn stopped(mut stopping: watch::Receiver<bool>) {
+async fn stopped(mut stopping: watch::Receiver<bool>) {
     // A sender that is gone means the same.
     let _ = stopping.wait_for(|stop| *stop).await;
 }
 
 /// Ticks a period apart, for the first time one period from now. A late tick delays the next one.
-pub(super) fn every(period: Duration) -> Interval {
+pub(crate) fn every(period: Duration) -> Interval {
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
 }
 
+impl Request {
+    /// Waits for an answer for as long as that takes, but not longer than the server serves.
+    pub(crate) async fn unless_stopped<T>(&self, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        tokio::select! {
+            outcome = answer => outcome,
+            () = stopped(self.stopping()) => Err(STOPPED),
+        }
+    }
+}
+
 impl Ending {
-    /// Of a call.
-    pub(super) fn new(call: &Call) -> Self {
+    /// Of a request.
+    pub(crate) fn new(request: &Request) -> Self {
         Self {
-            surface: call.surface.clone(),
-            stopped: Box::pin(stopped(call.stopping.clone())),
-            leader_looks: call.require_leader.then(|| every(call.surface.election_timeout)),
+            gate: request.gate.clone(),
+            stopped: Box::pin(stopped(request.stopping.clone())),
+            leader_looks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
             looks_without_leader: 0,
         }
     }
 
     /// Ready when the answer must end, with what its caller is told.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
         }
         if let Some(looks) = &mut self.leader_looks {
             while looks.poll_tick(cx).is_ready() {
-                let leaderless = self.surface.backend.status().leader == 0;
+                let leaderless = self.gate.backend.status().leader == 0;
                 self.looks_without_leader = if leaderless { self.looks_without_leader + 1 } else { 0 };
                 if self.looks_without_leader >= LOOKS_WITHOUT_LEADER_MAX {
                     return Poll::Ready(NO_LEADER);
@@ -65,7 +75,7 @@ impl Ending {
     }
 
     /// An answer that ends when it must.
-    pub(super) fn limit(mut self, mut stream: ChunkStream) -> Reply {
+    pub(crate) fn limit(mut self, mut stream: ChunkStream) -> Reply {
         Reply::Stream(Box::pin(poll_fn(move |cx| match self.poll(cx) {
             Poll::Ready(status) => Poll::Ready(Some(Err(status))),
             Poll::Pending => stream.as_mut().poll_next(cx),

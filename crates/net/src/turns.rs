@@ -1,4 +1,6 @@
-//! Turns at making large answers, connection by connection.
+//! Turns at large pieces of work on a client thread: round-robin fair queueing, connection by connection.
+//!
+//! Work is counted in bytes of an answer that take as long to make. Inflating and decoding requests count, too.
 //!
 //! The clients' thread runs what is ready in the order in which it became ready. If thousands of ranges are ready together
 //! and each makes its answer at once, whoever comes behind them waits for seconds. The invariant: after [`ROUND_BYTES`] of
@@ -20,11 +22,35 @@ use tokio::sync::oneshot;
 const ROUND_BYTES: u64 = 2 << 20;
 
 /// A smaller answer costs less than the call that asks for it.
-pub(crate) const LARGE_BYTES: u64 = 16 << 10;
+pub const LARGE_BYTES: u64 = 16 << 10;
+
+thread_local! {
+    static TURNS: Arc<Turns> = Arc::default();
+}
+
+/// Whether large work has to wait on this thread.
+pub fn are_taken() -> bool {
+    TURNS.with(|turns| turns.are_taken())
+}
+
+/// Returns when a connection may do work that may be large. The caller tells [`made`] of it before it waits for anything.
+pub fn next(connection: u32) -> impl Future<Output = ()> + Send + use<> {
+    TURNS.with(|turns| turns.next(connection))
+}
+
+/// As [`next`], for a further piece of a message that cannot be sent without it.
+pub fn next_piece(connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
+    TURNS.with(|turns| turns.next_in_line(connection, is_begun))
+}
+
+/// Counts work that was done on this thread.
+pub fn made(bytes: u64) {
+    TURNS.with(|turns| turns.made(bytes));
+}
 
 /// Who waits for a turn.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+struct Turns {
     /// Bytes of answers that were made since nobody waited.
     made: AtomicU64,
     lines: Mutex<Lines>,
@@ -55,14 +81,11 @@ impl Lines {
 }
 
 impl Turns {
-    /// Whether a large answer has to wait.
-    pub(super) fn are_taken(&self) -> bool {
+    fn are_taken(&self) -> bool {
         self.made.load(Relaxed) >= ROUND_BYTES
     }
 
-    /// Returns when an answer that may be large may be made for a connection. What is made is told to [`Self::made`] before
-    /// its maker waits for anything.
-    pub(super) fn next(self: &Arc<Self>, connection: u32) -> impl Future<Output = ()> + Send + use<> {
+    fn next(self: &Arc<Self>, connection: u32) -> impl Future<Output = ()> + Send + use<> {
         self.next_in_line(connection, false)
     }
 
@@ -77,8 +100,7 @@ impl Turns {
         }
     }
 
-    /// Counts an answer, or a piece of one.
-    pub(super) fn made(&self, bytes: u64) {
+    fn made(&self, bytes: u64) {
         self.made.fetch_add(bytes, Relaxed);
     }
 
@@ -123,29 +145,6 @@ impl Turns {
         lines.is_served = false;
         self.made.store(0, Relaxed);
         false
-    }
-}
-
-/// The turns of one connection, for an answer that is made piece by piece.
-#[derive(Debug)]
-pub(super) struct OwnTurns {
-    turns: Arc<Turns>,
-    connection: u32,
-}
-
-impl OwnTurns {
-    pub(super) fn new(turns: &Arc<Turns>, connection: u32) -> Self {
-        Self { turns: turns.clone(), connection }
-    }
-
-    /// As [`Turns::next`]. `is_begun`: a piece of the same message was made, and can't be sent without this one.
-    pub(super) async fn next(&self, is_begun: bool) {
-        self.turns.next_in_line(self.connection, is_begun).await;
-    }
-
-    /// As [`Turns::made`].
-    pub(super) fn made(&self, bytes: usize) {
-        self.turns.made(bytes as u64);
     }
 }
 

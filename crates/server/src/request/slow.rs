@@ -2,24 +2,24 @@
 //!
 //! The invariant: a line names keys and sizes, never a value, and nothing at all of what the auth service is asked.
 
-use crate::api::ClientSurface;
-use crate::api::record::CallRecord;
+use super::{Gate, Record};
 use bytes::Bytes;
 use quorate_member::logging;
 use quorate_member::timeline::Stages;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, decode};
 use quorate_net::grpc::status::Status;
-use quorate_net::method::{Kind, Method};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
+use quorate_proto::method::{Kind, Method, Property};
 use quorate_store::error::Error;
 use quorate_store::reader::RangeReply;
 use quorate_text::duration_text;
 use std::fmt::Write;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 use tracing::level_filters::LevelFilter;
 
@@ -41,41 +41,30 @@ pub(super) enum Told<'a> {
     Refused(&'a Status),
 }
 
-/// Tells of a call that came to its end, if it was slow. `command`: the id of the one that it made; 0: none.
-pub(super) fn tell_if_slow(
-    surface: &ClientSurface,
-    method: Method,
-    record: &CallRecord,
-    request: &Bytes,
-    command: u64,
-    answer: Told<'_>,
-) {
-    let took = record.started.elapsed();
-    let is_slow = took > surface.backend.limits().slow_request;
-    if (is_slow || LevelFilter::current() >= LevelFilter::DEBUG) && is_told(method) {
-        let stages = surface.backend.stages(command, record.started);
-        let remote = record.remote().unwrap_or("No remote client info.");
-        tell(surface, method, remote, request, answer, took, stages);
+/// Tells of a call that came to its end, if it was slow.
+pub(super) fn tell_if_slow(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
+    if took > record.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
+        tell(record, request, answer, took);
     }
 }
 
 /// Whether a method's calls have such a line. Calls that wait for others take as long as their callers want.
 pub(super) fn is_told(method: Method) -> bool {
-    method.kind() == Kind::Unary && !method.waits_for_others()
+    method.kind() == Kind::Unary && !method.has(Property::Waits)
 }
 
 /// Tells of a range that was slow to find.
-pub(super) fn tell_if_slow_range(
-    surface: &ClientSurface,
+pub(crate) fn tell_if_slow_range(
+    gate: &Gate,
     request: &RangeRequest,
     reply: &Result<RangeReply, Error>,
     took: Duration,
 ) {
-    let expected = surface.backend.limits().slow_apply;
+    let expected = gate.backend.limits().slow_apply;
     if took <= expected {
         return;
     }
-    surface.metrics.counts.slow_applies.increment();
+    gate.metrics.counts.slow_applies.increment();
     let mut content = String::new();
     range(&mut content, request);
     let (response, error) = match reply {
@@ -96,16 +85,11 @@ pub(super) fn tell_if_slow_range(
 }
 
 #[cold]
-fn tell(
-    surface: &ClientSurface,
-    method: Method,
-    remote: &str,
-    request: &Bytes,
-    answer: Told<'_>,
-    took: Duration,
-    stages: Stages,
-) {
-    let description = describe(method, request, surface.backend.limits().txn_operations_max.saturating_add(1));
+fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
+    let (gate, origin, method) = (record.request.gate(), record.request.origin(), record.method);
+    let stages = gate.backend.stages(record.request.command.load(Relaxed), record.started);
+    let remote = origin.connection.address().unwrap_or("No remote client info.");
+    let description = describe(method, request, gate.txn_levels_max());
     let (response_count, response_size, error) = match answer {
         Told::Message(bytes) => {
             (response_count(method, bytes), bytes.len().saturating_sub(FRAME_HEAD_BYTES) as i64, String::new())
@@ -113,19 +97,20 @@ fn tell(
         Told::Pieces(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
         Told::Refused(status) => (0, 0, status.message.to_string()),
     };
-    let metrics = &surface.metrics;
+    let metrics = &gate.metrics;
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
     // Of a command that was applied: until its outcome had found its caller.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
-    let lag = surface.backend.commit_index().saturating_sub(surface.backend.reader().applied_index());
+    let lag = gate.backend.commit_index().saturating_sub(gate.backend.reader().applied_index());
     macro_rules! line {
         ($level:ident) => {
             tracing::$level!(
                 "start time" = logging::moment_text(SystemTime::now() - took),
                 "time spent" = duration_text(took),
                 remote,
+                api = origin.door.name(),
                 "response type" = method.path(),
                 "request count" = description.count,
                 "request size" = request.len() as i64,
@@ -137,14 +122,14 @@ fn tell(
                 "time in log" = spent(log),
                 "time to apply" = spent(apply),
                 "time to answer" = spent(rest),
-                "commands waiting" = surface.backend.proposals_pending(),
+                "commands waiting" = gate.backend.proposals_pending(),
                 "entries to apply" = lag,
                 "latest wal write and sync" = microseconds(metrics.wal_latest_microseconds.get()),
                 "request stats"
             )
         };
     }
-    if took > surface.backend.limits().slow_request {
+    if took > gate.backend.limits().slow_request {
         metrics.counts.slow_requests.increment();
         line!(warn);
     } else {

@@ -7,48 +7,48 @@ use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// The role that may do everything, and the user who always holds it.
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 /// The role of whoever says no name.
-pub(super) const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 
 /// A list as JSON knows it: missing, or with so many entries. The two are written differently.
-pub(super) type List = Option<Vec<String>>;
+pub(crate) type List = Option<Vec<String>>;
 
 /// Why a document is not changed as asked: a status and a text without "auth: ".
-pub(super) type Refused = (u16, String);
+pub(crate) type Refused = (u16, String);
 
 const BAD_REQUEST: u16 = 400;
 const CONFLICT: u16 = 409;
 
 /// Patterns for keys: a path, or the beginning of one and `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Patterns {
-    pub(super) read: List,
-    pub(super) write: List,
+pub(crate) struct Patterns {
+    pub(crate) read: List,
+    pub(crate) write: List,
 }
 
 /// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
-    pub(super) name: String,
-    pub(super) held: Patterns,
-    pub(super) grant: Option<Patterns>,
-    pub(super) revoke: Option<Patterns>,
+pub(crate) struct Role {
+    pub(crate) name: String,
+    pub(crate) held: Patterns,
+    pub(crate) grant: Option<Patterns>,
+    pub(crate) revoke: Option<Patterns>,
 }
 
 /// A user; the password is a bcrypt hash once it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct User {
-    pub(super) name: String,
-    pub(super) password: String,
-    pub(super) roles: List,
-    pub(super) grant: List,
-    pub(super) revoke: List,
+pub(crate) struct User {
+    pub(crate) name: String,
+    pub(crate) password: String,
+    pub(crate) roles: List,
+    pub(crate) grant: List,
+    pub(crate) revoke: List,
 }
 
 /// A document that is none of the kind that is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Malformed;
+pub(crate) struct Malformed;
 
 /// The first JSON value of a text, an object or null. What follows it does not matter, as with Go.
 fn object(text: &[u8]) -> Result<Map<String, Value>, Malformed> {
@@ -61,7 +61,7 @@ fn object(text: &[u8]) -> Result<Map<String, Value>, Malformed> {
 }
 
 /// A field, in whatever letters it is written; null is as good as missing.
-pub(super) fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+pub(crate) fn field<'a>(fields: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     let found = fields.get(name).or_else(|| {
         let same = fields.iter().find(|(own, _)| own.eq_ignore_ascii_case(name));
         same.map(|(_, value)| value)
@@ -100,7 +100,7 @@ fn list_text(list: &List) -> String {
     list.as_ref().map_or("null".to_owned(), |entries| json::list(entries.iter().map(|entry| json::string(entry))))
 }
 
-pub(super) fn is_empty(list: &List) -> bool {
+pub(crate) fn is_empty(list: &List) -> bool {
     list.as_ref().is_none_or(Vec::is_empty)
 }
 
@@ -114,7 +114,7 @@ impl Patterns {
         Self { read: all.clone(), write: all }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         is_empty(&self.read) && is_empty(&self.write)
     }
 
@@ -155,16 +155,16 @@ impl Patterns {
 
 impl Role {
     /// The role that cannot be changed.
-    pub(super) fn root() -> Self {
+    pub(crate) fn root() -> Self {
         Self { name: ROOT.to_owned(), held: Patterns::all(), ..Self::default() }
     }
 
     /// What is made when auth is turned on and nobody made one: as in etcd it may do everything with keys.
-    pub(super) fn guest() -> Self {
+    pub(crate) fn guest() -> Self {
         Self { name: GUEST.to_owned(), held: Patterns::all(), ..Self::default() }
     }
 
-    pub(super) fn read(document: &[u8]) -> Result<Self, Malformed> {
+    pub(crate) fn read(document: &[u8]) -> Result<Self, Malformed> {
         let fields = object(document)?;
         Ok(Self {
             name: text(&fields, "role")?,
@@ -174,7 +174,7 @@ impl Role {
         })
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         json::object([
             ("role", Some(json::string(&self.name))),
             ("permissions", Some(self.held.text())),
@@ -184,7 +184,7 @@ impl Role {
     }
 
     /// With what a request grants and revokes.
-    pub(super) fn merged(&self, request: &Self) -> Result<Self, Refused> {
+    pub(crate) fn merged(&self, request: &Self) -> Result<Self, Refused> {
         if self.name != request.name {
             let text = format!("Merging role with conflicting names: {} {}", self.name, request.name);
             return Err((CONFLICT, text));
@@ -204,13 +204,13 @@ impl Role {
     }
 
     /// Whether it allows something to be done with a key, or with all keys below.
-    pub(super) fn allows(&self, key: &[u8], write: bool, recursive: bool) -> bool {
+    pub(crate) fn allows(&self, key: &[u8], write: bool, recursive: bool) -> bool {
         self.name == ROOT || self.held.allow(key, write, recursive)
     }
 }
 
 impl User {
-    pub(super) fn read(document: &[u8]) -> Result<Self, Malformed> {
+    pub(crate) fn read(document: &[u8]) -> Result<Self, Malformed> {
         let fields = object(document)?;
         Ok(Self {
             name: text(&fields, "user")?,
@@ -222,7 +222,7 @@ impl User {
     }
 
     /// Without its password unless it is for the store.
-    pub(super) fn text(&self, with_password: bool) -> String {
+    pub(crate) fn text(&self, with_password: bool) -> String {
         // An empty list is left out.
         let filled = |list: &List| (!is_empty(list)).then(|| list_text(list));
         json::object([
@@ -234,12 +234,12 @@ impl User {
         ])
     }
 
-    pub(super) fn holds(&self, role: &str) -> bool {
+    pub(crate) fn holds(&self, role: &str) -> bool {
         entries(&self.roles).any(|own| own == role)
     }
 
     /// The user of that name holds that role, whatever is stored.
-    pub(super) fn with_root_role(mut self) -> Self {
+    pub(crate) fn with_root_role(mut self) -> Self {
         if self.name == ROOT && !self.holds(ROOT) {
             self.roles.get_or_insert_default().push(ROOT.to_owned());
         }
@@ -247,7 +247,7 @@ impl User {
     }
 
     /// With what a request grants, revokes, and the hash of its password, if it brings one.
-    pub(super) fn merged(&self, request: &Self, hash: Option<&str>) -> Result<Self, Refused> {
+    pub(crate) fn merged(&self, request: &Self, hash: Option<&str>) -> Result<Self, Refused> {
         let Self { name, .. } = request;
         if self.name != *name {
             let text = format!("Merging user data with conflicting usernames: {} {name}", self.name);

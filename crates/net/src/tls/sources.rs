@@ -1,0 +1,79 @@
+//! The files of one side of TLS: its own certificate, the authorities and the revocations.
+//!
+//! Each kind is read again by itself, so a broken key file does not hold back a revocation or the removal of an authority.
+
+use super::files::{self, Authorities, RevokedSerials, TlsError};
+use super::reload::Reloading;
+use super::settings::TlsSettings;
+use parking_lot::Mutex;
+use rustls::sign::CertifiedKey;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The own certificate with its key, if there is one.
+pub(super) type Own = Option<Arc<CertifiedKey>>;
+
+type Build<C> = Box<dyn Fn(Own, Option<Authorities>) -> Result<C, TlsError> + Send + Sync>;
+
+/// The files, and the configuration `C` that is built from them.
+pub(super) struct Sources<C> {
+    own: Reloading<Own>,
+    authorities: Reloading<Option<Authorities>>,
+    revoked: Reloading<RevokedSerials>,
+    build: Build<C>,
+    built: Mutex<Built<C>>,
+}
+
+/// A configuration, and the parts that it was built from.
+struct Built<C> {
+    own: Arc<Own>,
+    authorities: Arc<Option<Authorities>>,
+    config: Arc<C>,
+}
+
+impl<C> Sources<C> {
+    /// Reads the other files. `verifies`: whether the other side's certificate is checked against authorities.
+    pub(super) fn new(
+        settings: &TlsSettings,
+        own: Reloading<Own>,
+        verifies: bool,
+        build: impl Fn(Own, Option<Authorities>) -> Result<C, TlsError> + Send + Sync + 'static,
+    ) -> Result<Self, TlsError> {
+        let path = settings.trusted_ca_file.clone();
+        let authorities = Reloading::new(Vec::from_iter(path.clone()), move || {
+            verifies.then(|| files::authorities(path.as_deref())).transpose()
+        })?;
+
+        let now = Instant::now();
+        let (first_own, first_authorities) = (own.current(now), authorities.current(now));
+        let config = Arc::new(build(Own::clone(&first_own), Option::clone(&first_authorities))?);
+        let built = Mutex::new(Built { own: first_own, authorities: first_authorities, config });
+
+        let path = settings.crl_file.clone();
+        let revoked = Reloading::new(Vec::from_iter(path.clone()), move || {
+            Ok(path.as_deref().map(files::revoked_serials).transpose()?.unwrap_or_default())
+        })?;
+        Ok(Self { own, authorities, revoked, build: Box::new(build), built })
+    }
+
+    /// The configuration of the newest good files.
+    pub(super) fn config(&self) -> Arc<C> {
+        let mut built = self.built.lock();
+        let now = Instant::now();
+        let (own, authorities) = (self.own.current(now), self.authorities.current(now));
+        if Arc::ptr_eq(&own, &built.own) && Arc::ptr_eq(&authorities, &built.authorities) {
+            return built.config.clone();
+        }
+
+        match (self.build)(Own::clone(&own), Option::clone(&authorities)) {
+            Ok(config) => built.config = Arc::new(config),
+            Err(error) => tracing::error!(error = error.to_string(), "cannot use the changed TLS files together"),
+        }
+        (built.own, built.authorities) = (own, authorities);
+        built.config.clone()
+    }
+
+    pub(super) fn revoked(&self) -> Arc<RevokedSerials> {
+        self.revoked.current(Instant::now())
+    }
+}

@@ -1,0 +1,46 @@
+//! Counts what a member sends for a client that does not read.
+//!
+//! HTTP/2 lets the member send a window ahead on each stream, into buffers of the library that nobody counts. So the proxy reads
+//! one chunk ahead of the client, and charges the client a whole window for as long as that chunk waits.
+
+use futures::StreamExt;
+use futures::stream::poll_fn;
+use quorate_member::remote::STREAM_WINDOW_BYTES;
+use quorate_net::grpc::body::ChunkStream;
+use quorate_net::load::Opened;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+/// A client that reads has taken a chunk by then, however busy the proxy's thread is.
+const GRACE: Duration = Duration::from_millis(20);
+
+/// Waits for a client to take something, while its stream from the member is not read.
+pub(super) async fn counted<T>(connection: &Opened, taking: impl Future<Output = T>) -> T {
+    let mut taking = pin!(taking);
+    if let Ok(taken) = timeout(GRACE, &mut taking).await {
+        return taken;
+    }
+    let _held = connection.waits(STREAM_WINDOW_BYTES as usize);
+    taking.await
+}
+
+/// The same chunks, counted while the client is behind.
+pub(super) fn read_ahead(mut chunks: ChunkStream, connection: Opened) -> ChunkStream {
+    let (sender, mut receiver) = mpsc::channel(1);
+    let reading = async move {
+        while let Some(chunk) = chunks.next().await {
+            let is_last = chunk.is_err();
+            if counted(&connection, sender.send(chunk)).await.is_err() || is_last {
+                return;
+            }
+        }
+    };
+
+    let task = scopeguard::guard(tokio::spawn(reading), |task| task.abort());
+    Box::pin(poll_fn(move |cx| {
+        let _ = &task;
+        receiver.poll_recv(cx)
+    }))
+}

@@ -1,0 +1,146 @@
+//! A semaphore whose waiters are served by weighted fair queueing, connection by connection.
+//!
+//! Each request gets a virtual finish time: its amount after the connection's previous request, or after now. The earliest is
+//! served first. So a light request passes the heavy ones of all other connections, and a connection that queues much delays only
+//! itself.
+
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// See the module.
+pub(super) struct FairQueue(Mutex<State>);
+
+/// A request's virtual finish time, and a number that makes it unique.
+type Tag = (u64, u64);
+
+struct State {
+    free: u64,
+    /// The virtual time: the service that each busy connection has had.
+    now: u64,
+    serial: u64,
+    /// The connections with requests that wait or are served.
+    connections: HashMap<u32, Busy>,
+    waiting: BTreeMap<Tag, Waiter>,
+}
+
+#[derive(Default)]
+struct Busy {
+    requests: usize,
+    finish: u64,
+}
+
+struct Waiter {
+    amount: u64,
+    served: oneshot::Sender<()>,
+}
+
+/// A place in the queue, and then a share of the capacity. Dropping it gives either back.
+pub(super) struct Permit {
+    queue: Arc<FairQueue>,
+    connection: u32,
+    tag: Tag,
+    amount: u64,
+}
+
+impl FairQueue {
+    pub(super) fn new(capacity: u64) -> Arc<Self> {
+        let state = State { free: capacity, now: 0, serial: 0, connections: HashMap::new(), waiting: BTreeMap::new() };
+        Arc::new(Self(Mutex::new(state)))
+    }
+
+    /// Waits for `amount`, which is at most the capacity.
+    pub(super) async fn acquire(self: &Arc<Self>, connection: u32, amount: u64) -> Permit {
+        let (served, turn) = oneshot::channel();
+        let tag = self.0.lock().enter(connection, Waiter { amount, served });
+        let permit = Permit { queue: self.clone(), connection, tag, amount };
+
+        turn.await.expect("a waiter leaves the queue when it is served, or with its permit");
+        permit
+    }
+}
+
+impl State {
+    fn enter(&mut self, connection: u32, waiter: Waiter) -> Tag {
+        let busy = self.connections.entry(connection).or_default();
+        busy.requests += 1;
+        busy.finish = busy.finish.max(self.now) + waiter.amount;
+        self.serial += 1;
+
+        let tag = (busy.finish, self.serial);
+        self.waiting.insert(tag, waiter);
+        self.serve();
+        tag
+    }
+
+    fn serve(&mut self) {
+        while let Some(first) = self.waiting.first_entry().filter(|first| first.get().amount <= self.free) {
+            let waiter = first.remove();
+            self.free -= waiter.amount;
+            // A caller that is giving up returns the amount with its permit.
+            let _ = waiter.served.send(());
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let state = &mut *self.queue.0.lock();
+        if state.waiting.remove(&self.tag).is_none() {
+            state.free += self.amount;
+            state.now += self.amount.div_ceil(state.connections.len() as u64);
+        }
+
+        let busy = state.connections.get_mut(&self.connection).expect("it has this request");
+        busy.requests -= 1;
+        if busy.requests == 0 {
+            state.connections.remove(&self.connection);
+        }
+        state.serve();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use futures::future::BoxFuture;
+
+    fn queued(queue: &Arc<FairQueue>, connection: u32, amount: u64) -> BoxFuture<'_, Permit> {
+        let mut waiting = queue.acquire(connection, amount).boxed();
+        assert!((&mut waiting).now_or_never().is_none(), "it has to wait");
+        waiting
+    }
+
+    #[test]
+    fn a_light_request_passes_the_heavy_ones_of_all_others() {
+        let queue = FairQueue::new(110);
+        let _served = queue.acquire(1, 100).now_or_never().unwrap();
+        let _heavy: Vec<_> = (1..50).map(|connection| queued(&queue, connection, 100)).collect();
+        assert!(queue.acquire(50, 5).now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_connection_that_queues_much_delays_only_itself() {
+        let queue = FairQueue::new(1);
+        let served = queue.acquire(1, 1).now_or_never().unwrap();
+        let mut own: Vec<_> = (0..10).map(|_| queued(&queue, 1, 1)).collect();
+        let other = queued(&queue, 2, 1);
+
+        drop(served);
+        drop(other.now_or_never().expect("it is next"));
+        assert!(own.remove(0).now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_caller_that_gives_up_leaves_nothing_behind() {
+        let queue = FairQueue::new(3);
+        let served = queue.acquire(1, 3).now_or_never().unwrap();
+        let (unseen, waiting) = (queued(&queue, 2, 3), queued(&queue, 3, 3));
+
+        drop((served, waiting, unseen));
+        let state = queue.0.lock();
+        assert_eq!((state.free, state.connections.len(), state.waiting.len()), (3, 0, 0));
+    }
+}

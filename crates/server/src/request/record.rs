@@ -1,0 +1,208 @@
+//! The end of every call: its counters, its span, and its line in the log if it was slow.
+//!
+//! Invariant: each call is counted once. One that is dropped on the way was cancelled by its client.
+
+use super::Request;
+use super::slow::{self, Told};
+use bytes::Bytes;
+use futures::Stream;
+use http::HeaderMap;
+use http::header::HeaderValue;
+use quorate_member::metrics::Metrics;
+use quorate_member::spans::{OpenSpan, Stages, TRACEPARENT};
+use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::method::{Kind, Method};
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+use tokio::time::{Sleep, sleep_until};
+
+/// The end of a call whose caller went away.
+const GIVEN_UP: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
+
+/// A method's answer.
+pub(crate) enum Reply {
+    /// One framed message.
+    Message(Bytes),
+    /// Framed messages as they come.
+    Stream(ChunkStream),
+}
+
+impl From<Bytes> for Reply {
+    fn from(message: Bytes) -> Self {
+        Self::Message(message)
+    }
+}
+
+/// One call from its start to its end.
+pub(crate) struct Record {
+    pub(super) request: Arc<Request>,
+    pub(super) method: Method,
+    pub(super) started: Instant,
+    has_ended: bool,
+    span: Option<Box<OpenSpan>>,
+    /// The caller's message, for the line about a slow call. A caller that sent none has itself to blame.
+    message: Option<Bytes>,
+}
+
+impl Record {
+    pub(crate) fn start(request: Arc<Request>, method: Method, metadata: &HeaderMap) -> Self {
+        request.gate.metrics.method(method).started.increment();
+        let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
+        let span = request.gate.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
+        Self { request, method, started: Instant::now(), has_ended: false, span, message: None }
+    }
+
+    pub(crate) fn request(&self) -> &Arc<Request> {
+        &self.request
+    }
+
+    pub(crate) fn method(&self) -> Method {
+        self.method
+    }
+
+    /// Where the parts of the call are told, if it has a span.
+    pub(crate) fn stages(&self) -> Option<Arc<Stages>> {
+        self.span.as_ref().map(|span| span.stages())
+    }
+
+    /// The only message of the caller arrived.
+    pub(crate) fn received(&mut self, message: &Bytes) {
+        self.request.count_received(self.method, message);
+        self.message = slow::is_told(self.method).then(|| message.clone());
+    }
+
+    /// Counts the outcome. A stream is counted while it lasts, and ends at the deadline.
+    pub(crate) fn finish(mut self, outcome: Result<Reply, Status>, deadline: Option<Instant>) -> Result<Reply, Status> {
+        match outcome {
+            Ok(Reply::Message(bytes)) => {
+                self.sent(1, bytes.len());
+                self.end(Told::Message(&bytes));
+                Ok(Reply::Message(bytes))
+            }
+            Ok(Reply::Stream(stream)) => {
+                let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline.into())));
+                Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self, bytes: 0 })))
+            }
+            Err(status) => {
+                self.end(Told::Refused(&status));
+                Err(status)
+            }
+        }
+    }
+
+    fn sent(&self, messages: u64, bytes: usize) {
+        let metrics = &self.request.gate.metrics;
+        metrics.method(self.method).messages_sent.add(messages);
+        metrics.counts.client_sent_bytes.add(bytes as u64);
+    }
+
+    fn end(&mut self, answer: Told<'_>) {
+        debug_assert!(!self.has_ended, "a call ends once");
+        self.has_ended = true;
+        let took = self.started.elapsed();
+        if let Some(message) = self.message.take() {
+            slow::tell_if_slow(self, &message, answer, took);
+        }
+
+        let code = if let Told::Refused(status) = answer { status.code } else { Code::Ok };
+        count(&self.request.gate.metrics, self.method, self.request.reads_only.load(Relaxed), code, took.as_secs_f64());
+        if let Some(span) = self.span.take() {
+            span.end(code);
+        }
+    }
+}
+
+fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, seconds: f64) {
+    let counters = metrics.method(method);
+    counters.handled[code as usize].increment();
+    if code != Code::Ok && method.kind() == Kind::Unary {
+        // As etcd counts: an error is what the caller got instead of its message.
+        counters.messages_sent.increment();
+    }
+
+    let histogram = match (reads_only, code == Code::Ok) {
+        (true, true) => &metrics.reading_txn_times.succeeded_seconds,
+        (true, false) => &metrics.reading_txn_times.failed_seconds,
+        (false, true) => &counters.succeeded_seconds,
+        (false, false) => &counters.failed_seconds,
+    };
+    histogram.observe(seconds);
+    if let Some(histogram) = &counters.handling_seconds {
+        histogram.observe(seconds);
+    }
+    if matches!(method, Method::Range | Method::RangeStream) {
+        let times = &metrics.range_times;
+        let histogram = if code == Code::Ok { &times.succeeded_seconds } else { &times.failed_seconds };
+        histogram.observe(seconds);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.end(Told::Refused(&GIVEN_UP));
+        }
+    }
+}
+
+impl Request {
+    /// Counts a message of the caller.
+    pub(crate) fn count_received(&self, method: Method, message: &[u8]) {
+        self.gate.metrics.method(method).messages_received.increment();
+        self.gate.metrics.counts.client_received_bytes.add(message.len() as u64);
+    }
+}
+
+/// A streamed answer with its record.
+struct Recorded {
+    stream: ChunkStream,
+    deadline: Option<Pin<Box<Sleep>>>,
+    record: Record,
+    /// The bytes sent so far.
+    bytes: u64,
+}
+
+impl Stream for Recorded {
+    type Item = Result<Chunk, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { stream, deadline, record, bytes } = self.get_mut();
+        if record.has_ended {
+            return Poll::Ready(None);
+        }
+        let is_late = deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
+        let item = if is_late { Some(Err(DEADLINE_EXCEEDED)) } else { ready!(stream.as_mut().poll_next(cx)) };
+
+        match &item {
+            Some(Ok(chunk)) => {
+                record.sent(chunk.messages, chunk.bytes.len());
+                *bytes += chunk.bytes.len() as u64;
+            }
+            Some(Err(status)) => record.end(Told::Refused(status)),
+            None => record.end(Told::Pieces(*bytes)),
+        }
+        Poll::Ready(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_member::features::Features;
+    use quorate_member::metrics::{Histogram, MetricsDetail};
+
+    #[test]
+    fn times_of_methods_are_kept_when_they_are_asked_for() {
+        let metrics = Metrics::with_detail(MetricsDetail::Extensive, Features::default());
+        count(&metrics, Method::Put, false, Code::Ok, 0.1);
+        let counted = metrics.method(Method::Put).handling_seconds.as_ref().map(Histogram::count);
+        assert_eq!(counted, Some(1));
+        assert!(Metrics::new().method(Method::Put).handling_seconds.is_none());
+    }
+}

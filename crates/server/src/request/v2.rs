@@ -1,0 +1,226 @@
+//! Authorization of the v2 API. A request names its user by Basic auth, or else by its certificate.
+//!
+//! Invariants: while v2 auth is on, its roles decide, as in etcd; while it is off but v3 auth is on, only v3's root may do anything;
+//! nothing counts as allowed that could not be looked up.
+
+use super::authorized::{V2_USER_PREFIX, Who};
+use super::{Authorized, Gate, Origin, Request, Stopping};
+use crate::auth::{Identity, Standing};
+use crate::v2_accounts::documents::{GUEST, ROOT, User};
+use crate::v2_accounts::{Lookup, now_ns};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use quorate_store::auth::Act;
+use std::sync::Arc;
+
+/// A request of the v2 API that is not authorized yet. It holds a password, so it is never printed.
+pub(crate) struct V2Request {
+    request: Arc<Request>,
+    authorization: Said,
+    writes: bool,
+}
+
+/// The `Authorization` header.
+enum Said {
+    Nothing,
+    Nonsense,
+    Basic { name: String, password: String },
+}
+
+fn basic(header: &[u8]) -> Option<(String, String)> {
+    let (scheme, encoded) = header.split_at_checked(6)?;
+    if !scheme.eq_ignore_ascii_case(b"basic ") {
+        return None;
+    }
+    let text = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
+    let (name, password) = text.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}
+
+impl V2Request {
+    pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts, stopping: Stopping) -> Self {
+        let authorization = match head.headers.get(AUTHORIZATION).filter(|value| !value.is_empty()) {
+            None => Said::Nothing,
+            Some(value) => match basic(value.as_bytes()) {
+                Some((name, password)) => Said::Basic { name, password },
+                None => Said::Nonsense,
+            },
+        };
+        let writes = !matches!(head.method, Method::GET | Method::HEAD);
+        Self { request: Request::new(gate, origin, &head.headers, false, stopping), authorization, writes }
+    }
+
+    pub(crate) fn request(&self) -> &Request {
+        &self.request
+    }
+
+    /// The clock of times to live, ns since 1970.
+    pub(crate) fn now_ns(&self) -> i64 {
+        now_ns(&self.request.gate.backend)
+    }
+
+    /// A value that changes whenever rights to the v2 tree do.
+    pub(crate) fn rights_mark(&self) -> (u64, u64) {
+        self.request.gate.backend.reader().v2_rights_mark()
+    }
+
+    /// Counts the outcome of a request about keys.
+    pub(crate) fn finish(&self, status: StatusCode) {
+        self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
+    }
+
+    /// Authorizes a page that v2's rules leave to everybody.
+    pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
+        // Asked in this order, so that pages count as no reads of the tree while v3's auth is off.
+        if !self.has_v3_auth() || self.accounts().enabled() {
+            return Some(self.as_caller(Who::Nobody));
+        }
+        self.authorize_by_v3().await
+    }
+
+    /// Authorizes looking at users and roles, and changing them and members.
+    pub(crate) async fn authorize_root(&self) -> Option<Authorized> {
+        if !self.accounts().enabled() {
+            return self.authorize_by_v3().await;
+        }
+        let user = self.user().await.filter(|user| user.holds(ROOT))?;
+        Some(self.as_caller(Who::V2User(user.name.into())))
+    }
+
+    /// As [`Self::authorize_root`] for changes; whoever only reads may look.
+    pub(crate) async fn authorize_change(&self) -> Option<Authorized> {
+        if self.writes { self.authorize_root().await } else { self.authorize_page().await }
+    }
+
+    /// Authorizes reading or writing a key, or all keys below it.
+    pub(crate) async fn authorize_key(&self, key: &[u8], recursive: bool) -> Option<Authorized> {
+        let accounts = self.accounts();
+        if !accounts.enabled() {
+            return self.authorize_by_v3().await;
+        }
+        // In a box, as below: who has no users does not pay for the room that a log-in takes.
+        match Box::pin(self.user()).await {
+            Some(user) => {
+                let is_allowed = user_may_use(accounts, &user, key, self.writes, recursive);
+                is_allowed.then(|| self.as_caller(Who::V2User(user.name.into())))
+            }
+            None if matches!(self.authorization, Said::Nothing) => {
+                guest_may_use(accounts, key, self.writes).then(|| self.as_caller(Who::Nobody))
+            }
+            None => None,
+        }
+    }
+
+    /// The rule while v2 auth is off.
+    async fn authorize_by_v3(&self) -> Option<Authorized> {
+        if !self.has_v3_auth() {
+            return Some(self.as_caller(Who::Nobody));
+        }
+        let call = self.as_caller(Who::User(Box::pin(self.v3_user()).await?));
+        call.check(Act::AuthChange).is_ok().then_some(call)
+    }
+
+    fn as_caller(&self, who: Who) -> Authorized {
+        Authorized::new(&self.request, who, self.request.gate.backend.reader().auth_mark())
+    }
+
+    fn accounts(&self) -> Lookup<'_> {
+        Lookup(&self.request.gate.backend)
+    }
+
+    fn has_v3_auth(&self) -> bool {
+        self.request.gate.backend.reader().auth_enabled()
+    }
+
+    fn common_name(&self) -> Option<&str> {
+        self.request.origin.common_name.as_deref().filter(|name| !name.is_empty())
+    }
+
+    async fn verify(&self, login: &str, hash: Option<&[u8]>, password: &str) -> bool {
+        let passwords = &self.request.gate.authenticator.passwords;
+        passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true)
+    }
+
+    /// The v2 user that the request proves to come from.
+    async fn user(&self) -> Option<User> {
+        match &self.authorization {
+            Said::Nonsense => {
+                tracing::warn!("malformed basic auth encoding");
+                None
+            }
+            Said::Nothing => self.accounts().user(self.common_name()?).ok(),
+            Said::Basic { name, password } => {
+                let user = self.accounts().user(name).ok();
+                let hash = user.as_ref().map(|user| user.password.as_bytes());
+                let is_right = self.verify(&format!("{V2_USER_PREFIX}{name}"), hash, password).await;
+                if !is_right {
+                    tracing::warn!("user-name" = name, "incorrect password");
+                }
+                user.filter(|_| is_right)
+            }
+        }
+    }
+
+    /// The v3 user that the request proves to come from, as of the moment when its password was checked.
+    async fn v3_user(&self) -> Option<Identity> {
+        let view = self.request.gate.backend.reader().auth();
+        let name = match &self.authorization {
+            Said::Nonsense => return None,
+            Said::Nothing => self.common_name()?,
+            Said::Basic { name, password } => {
+                let user = view.user(name).filter(|user| !user.no_password());
+                let hash = user.map(|user| &user.password_hash()[..]);
+                self.verify(name, hash, password).await.then_some(name.as_str())?
+            }
+        };
+        Some(Identity { name: name.into(), proven: view.revision(), standing: Standing::Pinned })
+    }
+}
+
+fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, recursive: bool) -> bool {
+    let mut roles = user.roles.iter().flatten();
+    roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
+}
+
+/// As in etcd a guest who may use a directory's own path may use what is below it.
+fn guest_may_use(accounts: Lookup<'_>, key: &[u8], writes: bool) -> bool {
+    accounts.role(GUEST).is_ok_and(|role| role.allows(key, writes, false))
+}
+
+impl Authorized {
+    /// Whether a watcher of the v2 tree may go on, by the users and roles of now. As with watchers of the v3 API another password
+    /// does not end it; a user that is gone or lost its right does.
+    pub(crate) fn may_go_on_watching(&self, key: &[u8], recursive: bool) -> bool {
+        let accounts = Lookup(self.member());
+        if !accounts.enabled() {
+            let is_root = || matches!(self.who, Who::User(_)) && self.check_user(Act::AuthChange).is_ok();
+            return !self.reader().auth_enabled() || is_root();
+        }
+        match &self.who {
+            Who::Unasked | Who::Nobody => guest_may_use(accounts, key, false),
+            Who::V2User(name) => {
+                accounts.user(name).is_ok_and(|user| user_may_use(accounts, &user, key, false, recursive))
+            }
+            Who::User(_) => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn basic_auth_is_read_as_go_does() {
+        let read = |text: &str| basic(text.as_bytes());
+        assert_eq!(read("Basic cm9vdDpwOnc="), Some(("root".to_owned(), "p:w".to_owned())));
+        assert_eq!(read("bAsIc Og=="), Some((String::new(), String::new())));
+        for refused in ["", "Basic", "Basic ", "Basic cm9vdA==", "Bearer cm9vdDpwOnc=", "Basic cm9vdDpwOnc", "Basic *"]
+        {
+            assert_eq!(read(refused), None, "{refused}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! The admission of a write to the log: its cost, its turn and its room.
+//!
+//! A write whose cost depends on the data is measured, waits in a fair queue for that much work, and carries it into the log as its
+//! allowance. So the work that waits for the apply loop is bounded, however many such writes clients send.
+
+use super::Authorized;
+use super::fair_queue::Permit;
+use bytes::Bytes;
+use quorate_member::backend::Backend;
+use quorate_member::board::CallError;
+use quorate_net::turns;
+use quorate_node::api::Refusal;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::quoratepb::Command;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::auth::Act;
+use quorate_store::cost::{self, ATTEMPTS_MAX, Cost, WORK_MAX};
+use quorate_store::error::Error;
+use quorate_store::outcome::Reply;
+use quorate_store::quota::stored_bytes;
+use quorate_store::ranges::SHORT_WORK_MAX;
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+/// Measuring takes a small part of the time of the work that it counts.
+const MEASURING_PART: u64 = 4;
+
+impl Authorized {
+    /// Replicates an operation in the caller's name. The apply loop authorizes it again, in the order of the log.
+    pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, CallError> {
+        if cost::needs_allowance(&operation) {
+            // The box keeps the future of a plain write small.
+            return Box::pin(self.propose_measured(Arc::new(operation))).await;
+        }
+        self.send(operation, None).await
+    }
+
+    async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let admitted = timeout(self.member().call_timeout(), self.await_turn(&operation, attempt)).await;
+            let (allowance, permit) = admitted.map_err(|_| CallError::Refused(Refusal::TooManyRequests))??;
+
+            let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
+            let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
+            if !matches!(outcome, Err(CallError::TimedOut)) {
+                work.permit = None;
+            }
+            if !matches!(outcome, Err(CallError::Store(Error::OverAllowance))) {
+                return outcome;
+            }
+        }
+        Err(Error::OverAllowance.into())
+    }
+
+    async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
+        let connection = self.connection().number();
+        turns::next(connection).await;
+        let short = self.reader().cost(operation, SHORT_WORK_MAX);
+        turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work) / MEASURING_PART);
+
+        let measured = match short {
+            Some(cost) => Some(cost),
+            None => {
+                let (reader, operation) = (self.reader().clone(), operation.clone());
+                self.read_aside(false, move || reader.cost(&operation, WORK_MAX)).await
+            }
+        };
+
+        let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
+        Ok((allowance, self.gate().costly_writes.acquire(connection, allowance.work).await))
+    }
+
+    async fn send(&self, operation: Operation, allowance: Option<Cost>) -> Result<Reply, CallError> {
+        let (member, space) = (self.member(), &self.gate().space);
+        let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
+        let mut room = match space.try_reserve(member, bytes) {
+            Some(room) => room,
+            None => Box::pin(space.reserve(member, bytes, || self.is_upkeep(&operation))).await?,
+        };
+
+        let command =
+            Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance };
+        let outcome = member.propose_noted(self.connection().number(), Some(&self.request.command), command).await;
+        room.is_settled = !matches!(outcome, Err(CallError::TimedOut));
+        outcome
+    }
+
+    fn is_upkeep(&self, operation: &Operation) -> bool {
+        let may_read = |key: &[u8]| {
+            let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
+            self.check(Act::Range(&range)).is_ok()
+        };
+        self.reader().is_upkeep(operation, &may_read)
+    }
+}
+
+/// The permit of a command without an outcome yet. The command may still be applied after its caller has given up.
+struct WorkUnderWay<'a> {
+    member: &'a Backend,
+    permit: Option<Permit>,
+}
+
+impl Drop for WorkUnderWay<'_> {
+    fn drop(&mut self) {
+        let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
+        let member = self.member.clone();
+        runtime.spawn(async move {
+            // If the probe fails, other writes fail, too.
+            let _ = member.probe_log().await;
+            drop(permit);
+        });
+    }
+}

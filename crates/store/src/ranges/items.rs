@@ -1,0 +1,199 @@
+//! The key-values of an answer. They stay on the disk until they are sent.
+
+use crate::encode::{put_varint, varint_length};
+use crate::error::Error;
+use crate::range::KeyRange;
+use crate::revlog::{Location, RECORD_OVERHEAD, SegmentSet};
+use crate::state::{Core, State, decode_key_value};
+use bytes::Bytes;
+use prost::encoding::decode_varint;
+use quorate_proto::mvccpb::KeyValue;
+use std::fmt;
+use std::ops::ControlFlow;
+use std::sync::{Arc, Weak};
+
+/// The key-values of an answer: positions, read when they are sent.
+#[derive(Clone)]
+pub struct RangeItems {
+    pub(super) core: Arc<Core>,
+    /// Of the field that each of them is.
+    tag: u8,
+    parts: Vec<Part>,
+    count: usize,
+    /// Items that were not taken yet.
+    left: usize,
+    encoded_bytes: u64,
+    held_bytes: usize,
+    /// The next item: part and place in it.
+    next: (usize, usize),
+}
+
+impl fmt::Debug for RangeItems {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} items of {} bytes", self.count, self.encoded_bytes)
+    }
+}
+
+/// The files that an answer keeps open, for whoever watches over it from outside.
+pub struct KeptFiles(Vec<Weak<SegmentSet>>);
+
+impl KeptFiles {
+    /// Whether the answer alone keeps the space of files that the store has deleted.
+    pub fn are_needed_by_nobody_else(&self) -> bool {
+        self.0.iter().filter_map(Weak::upgrade).any(|view| view.keeps_deleted_files())
+    }
+}
+
+impl FromIterator<Self> for KeptFiles {
+    fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
+        let mut views: Vec<_> = parts.into_iter().flat_map(|part| part.0).collect();
+        views.dedup_by(|next, view| next.ptr_eq(view));
+        Self(views)
+    }
+}
+
+#[derive(Clone)]
+enum Part {
+    /// Records to read from these segments; open files, so compaction does not disturb.
+    Stored(Arc<SegmentSet>, Vec<Location>),
+    /// Encoded key-values, each after its length.
+    Ready(Vec<u8>),
+}
+
+impl RangeItems {
+    pub(super) fn empty(core: &Arc<Core>, tag: u8) -> Self {
+        let core = core.clone();
+        Self { core, tag, parts: Vec::new(), count: 0, left: 0, encoded_bytes: 0, held_bytes: 0, next: (0, 0) }
+    }
+
+    /// What keys of a range hold at the newest revision, as the field `tag` of an answer.
+    pub(crate) fn newest(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Self {
+        let mut items = Self::empty(core, tag);
+        state.walk(range, state.revision, &mut |_, version| {
+            version.iter().for_each(|version| items.push_stored(&state.view, version.location));
+            ControlFlow::Continue(())
+        });
+        items
+    }
+
+    pub(super) fn push_stored(&mut self, view: &Arc<SegmentSet>, location: Location) {
+        self.note(location.length as usize - RECORD_OVERHEAD);
+        self.held_bytes += size_of::<Location>();
+        match self.parts.last_mut() {
+            Some(Part::Stored(set, locations)) if Arc::ptr_eq(set, view) => locations.push(location),
+            _ => self.parts.push(Part::Stored(view.clone(), vec![location])),
+        }
+    }
+
+    pub(super) fn push_ready(&mut self, key_value: &[u8]) {
+        self.note(key_value.len());
+        self.held_bytes += varint_length(key_value.len() as u64) + key_value.len();
+
+        let append = |ready: &mut Vec<u8>| {
+            put_varint(ready, key_value.len() as u64);
+            ready.extend_from_slice(key_value);
+        };
+        if let Some(Part::Ready(ready)) = self.parts.last_mut() {
+            return append(ready);
+        }
+        let mut ready = Vec::new();
+        append(&mut ready);
+        self.parts.push(Part::Ready(ready));
+    }
+
+    fn note(&mut self, length: usize) {
+        self.count += 1;
+        self.left += 1;
+        self.encoded_bytes += (1 + varint_length(length as u64) + length) as u64;
+    }
+
+    /// How many.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Bytes of the `kvs` fields of a RangeResponse when encoded (tags and lengths included): what all `next_encoded`
+    /// calls append together.
+    pub fn encoded_bytes(&self) -> u64 {
+        self.encoded_bytes
+    }
+
+    /// Memory that they take until they are sent, bytes.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    fn next_item(&mut self) -> Option<Result<Bytes, Error>> {
+        loop {
+            let (part, place) = self.next;
+            let mut step = 1;
+            let found = match self.parts.get(part)? {
+                Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
+                    Ok(record) => Ok(record.key_value),
+                    Err(error) => Err(self.core.broken(&error)),
+                }),
+                Part::Ready(ready) if place == ready.len() => None,
+                Part::Ready(ready) => {
+                    let mut rest = &ready[place..];
+                    let length = decode_varint(&mut rest).expect("`push_ready` wrote it") as usize;
+                    step = varint_length(length as u64) + length;
+                    Some(Ok(Bytes::copy_from_slice(&rest[..length])))
+                }
+            };
+            match found {
+                Some(Ok(_)) => {
+                    self.next.1 += step;
+                    self.left -= 1;
+                    return found;
+                }
+                // It stays the next one: it may be repaired.
+                Some(Err(_)) => return found,
+                None => {}
+            }
+            self.next = (part + 1, 0);
+        }
+    }
+
+    /// Appends further `kvs` fields (field 2 of RangeResponse, encoded) to `out` until it holds `bytes_max` or the items
+    /// end; answers whether there are more.
+    pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
+        while let Some(item) = self.next_item() {
+            let item = item?;
+            out.push(self.tag);
+            put_varint(out, item.len() as u64);
+            out.extend_from_slice(&item);
+            if out.len() >= bytes_max {
+                break;
+            }
+        }
+        Ok(self.left > 0)
+    }
+
+    /// What is kept open for the items.
+    pub fn kept_files(&self) -> KeptFiles {
+        let views = self.parts.iter().filter_map(|part| match part {
+            Part::Stored(view, _) => Some(Arc::downgrade(view)),
+            Part::Ready(_) => None,
+        });
+        KeptFiles(views.collect())
+    }
+
+    /// Whether an item that could not be read may be read soon; then `next_encoded` goes on with it.
+    pub fn awaits_repair(&self) -> bool {
+        self.core.awaits_repair()
+    }
+
+    /// All of them decoded (for transactions, JSON, small answers).
+    pub fn decode(mut self) -> Result<Vec<KeyValue>, Error> {
+        let mut decoded = Vec::with_capacity(self.count);
+        while let Some(item) = self.next_item() {
+            decoded.push(decode_key_value(item?)?);
+        }
+        Ok(decoded)
+    }
+}
