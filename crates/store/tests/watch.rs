@@ -530,6 +530,8 @@ fn a_receiver_on_another_thread_misses_nothing() {
 #[test]
 fn a_stream_that_takes_nothing_while_much_is_queued_loses_no_event() {
     let mut writer = Writer::new();
+    let reader = writer.store.reader();
+    let keeper = reader.watch_hub().keep(Arc::new(|| {}));
     let (idle, busy) = (writer.stream(ROOMY), writer.stream(ROOMY));
     idle.create(spec(one("small"), 0)).unwrap();
     busy.create(spec(one("large"), 0)).unwrap();
@@ -540,8 +542,15 @@ fn a_stream_that_takes_nothing_while_much_is_queued_loses_no_event() {
         writer.put("large", value.clone());
         drain(&busy, 1 << 20);
     }
-    assert_eq!(writer.store.reader().watch_hub().slow_watchers(), 1);
+    assert_eq!(reader.watch_hub().pending_events(), 1);
+    while keeper.work() {}
+    assert_eq!(reader.watch_hub().pending_events(), 0);
 
     writer.put("small", "second");
-    assert_eq!(drain(&idle, 1 << 20).into_values().collect::<Vec<_>>(), [[2, 143]]);
+    let mut revisions = Vec::new();
+    for _ in 0..10 {
+        revisions.extend(drain(&idle, 1 << 20).into_values().flatten());
+        while keeper.work() {}
+    }
+    assert_eq!(revisions, [2, 143]);
 }

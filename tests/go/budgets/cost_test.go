@@ -20,6 +20,8 @@ const (
 	workMax = 512 << 20
 	// readsMax is how many of the largest values such a transaction may read. Each costs its size, 1 KiB, and 128 bytes with its key.
 	readsMax = workMax / (requestBytes + 1024 + 128 + 16)
+	// sortFactor is how many times as much a sorted value costs.
+	sortFactor = 4
 	// beyondSorting is a number of the largest values that exceeds the 256 MiB that a range may sort.
 	beyondSorting = 256<<20/requestBytes + 1
 )
@@ -159,7 +161,7 @@ func TestTransactionsCannotStallTheApplyLoop(t *testing.T) {
 		expect(t, "own puts beyond the limit", send(own("own", 2*readsMax), 1), codes.ResourceExhausted)
 		var streams []grpc.ClientStream
 		for number := range together {
-			streams = append(streams, send(own(string(key("own", number)), readsMax*9/10), 1)...)
+			streams = append(streams, send(own(string(key("own", number)), readsMax/sortFactor*9/10), 1)...)
 		}
 		expect(t, "own puts under the limit", streams, codes.OK)
 	})

@@ -16,7 +16,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
@@ -41,9 +43,13 @@ func TestBackupsAreBounded(t *testing.T) {
 		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint("k", number)), Value: make([]byte, 1_000_000)})))
 		cancel()
 	}
+	// A window that grows by itself could take a whole backup that nobody reads.
+	conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithInitialWindowSize(1<<16))
+	Must(t, err)
+	defer conn.Close()
 	first := func() (context.CancelFunc, error) {
 		ctx, cancel := s.Context()
-		stream, err := s.Maintenance.Snapshot(ctx, &pb.SnapshotRequest{})
+		stream, err := pb.NewMaintenanceClient(conn).Snapshot(ctx, &pb.SnapshotRequest{})
 		if err == nil {
 			_, err = stream.Recv()
 		}

@@ -172,6 +172,35 @@ func TestFilesAreReadAgain(t *testing.T) {
 	})
 }
 
+// Each file is read again by itself, so a renewal that went wrong lets no revoked client in.
+func TestABrokenFileHoldsBackNoRevocation(t *testing.T) {
+	for _, broken := range []string{"certificate", "key", "authority"} {
+		t.Run(broken, func(t *testing.T) {
+			authority := NewAuthority(t, "authority")
+			good, revoked := authority.Trusting(authority.Issue("good", nil)), authority.Issue("revoked", nil)
+			s := NewServer(t, Programs(t).Server, "m0")
+			own := authority.Issue("server", For(s.Endpoint()))
+			s.Secure(authority.Trusting(revoked), "--cert-file", own.CertFile, "--key-file", own.KeyFile, "--client-cert-auth",
+				"--trusted-ca-file", authority.File, "--client-crl-file", authority.Revoke("list.crl"))
+			s.Start("", "new")
+			s.AwaitReady()
+
+			files := map[string]string{"certificate": own.CertFile, "key": own.KeyFile, "authority": authority.File}
+			Must(t, os.WriteFile(files[broken], []byte("half a file"), 0o600))
+			authority.Revoke("list.crl", revoked)
+			Eventually(t, ReadyLimit, "the revocation", func() error {
+				if _, err := letIn(s, s.TLS); err == nil {
+					return Wanted("still let in")
+				}
+				return nil
+			})
+			if _, err := letIn(s, good); err != nil {
+				t.Errorf("another client: %v", err)
+			}
+		})
+	}
+}
+
 // A certificate that is replaced by an expired one is in use, and both the log and a metric tell of it before a client does.
 func TestAnExpiredCertificateIsTold(t *testing.T) {
 	authority := NewAuthority(t, "authority")

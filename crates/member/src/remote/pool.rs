@@ -44,10 +44,24 @@ pub enum Repeat {
     Harmless(Bytes),
 }
 
+/// The connections to one server.
+#[derive(Clone)]
+struct Server {
+    calls: Arc<Endpoint>,
+    /// A member closes a connection on which too many events wait. Watches go on after that, but other calls would fail.
+    watches: Arc<Endpoint>,
+}
+
+impl Server {
+    fn new(address: Address) -> Self {
+        Self { calls: Arc::new(Endpoint::new(address.clone())), watches: Arc::new(Endpoint::new(address)) }
+    }
+}
+
 /// A cluster, reached through any of its endpoints.
 pub struct Remote {
     settings: Arc<RemoteSettings>,
-    endpoints: Mutex<Vec<Arc<Endpoint>>>,
+    endpoints: Mutex<Vec<Server>>,
     turn: AtomicUsize,
     /// Bytes of one answer to calls that are made here.
     answer_bytes_max: usize,
@@ -56,7 +70,7 @@ pub struct Remote {
 impl Remote {
     /// Connects to nobody yet.
     pub fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
-        let endpoints = endpoints.into_iter().map(|address| Arc::new(Endpoint::new(address))).collect();
+        let endpoints = endpoints.into_iter().map(Server::new).collect();
         Self {
             settings: Arc::new(settings),
             endpoints: Mutex::new(endpoints),
@@ -67,19 +81,19 @@ impl Remote {
 
     /// The endpoints, as URLs.
     pub fn endpoints(&self) -> Vec<String> {
-        self.endpoints.lock().iter().map(|endpoint| endpoint.address.to_string()).collect()
+        self.endpoints.lock().iter().map(|server| server.calls.address.to_string()).collect()
     }
 
     /// Takes these endpoints instead; connections to those that stay are kept. Whether anything changed.
     pub fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
         let mut endpoints = self.endpoints.lock();
-        let is_known = |address: &Address| endpoints.iter().any(|endpoint| endpoint.address == *address);
+        let is_known = |address: &Address| endpoints.iter().any(|server| server.calls.address == *address);
         if addresses.len() == endpoints.len() && addresses.iter().all(is_known) {
             return false;
         }
         let kept = |address: Address| {
-            let known = endpoints.iter().find(|endpoint| endpoint.address == address).cloned();
-            known.unwrap_or_else(|| Arc::new(Endpoint::new(address)))
+            let known = endpoints.iter().find(|server| server.calls.address == address).cloned();
+            known.unwrap_or_else(|| Server::new(address))
         };
         let new = addresses.into_iter().map(kept).collect();
         *endpoints = new;
@@ -88,8 +102,9 @@ impl Remote {
 
     /// Everybody in the order to ask: connected ones first, in turns; those that failed a moment ago last. Connections that
     /// are missing are made meanwhile.
-    fn in_turn(&self) -> Vec<Arc<Endpoint>> {
-        let mut endpoints = self.endpoints.lock().clone();
+    fn in_turn(&self, is_watch: bool) -> Vec<Arc<Endpoint>> {
+        let chosen = |server: &Server| if is_watch { server.watches.clone() } else { server.calls.clone() };
+        let mut endpoints: Vec<Arc<Endpoint>> = self.endpoints.lock().iter().map(chosen).collect();
         if endpoints.len() > 1 {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % endpoints.len();
             endpoints.rotate_left(turn);
@@ -107,7 +122,7 @@ impl Remote {
     pub async fn reach(&self) -> Result<(), Unreachable> {
         let mut last = Unreachable { reason: "there is no endpoint".to_owned(), is_refusal: true };
         let mut is_refusal = true;
-        for endpoint in self.in_turn() {
+        for endpoint in self.in_turn(false) {
             match endpoint.connect(&self.settings).await {
                 Ok(_) => return Ok(()),
                 Err(unreachable) => last = unreachable,
@@ -127,7 +142,7 @@ impl Remote {
     ) -> Result<Answer, Status> {
         let mut body = body;
         let mut last = "there is no endpoint".to_owned();
-        let mut endpoints = self.in_turn();
+        let mut endpoints = self.in_turn(method == Method::Watch);
         if endpoints.len() > 1 && endpoints[0].connected().is_none() {
             // Nobody is there yet: whoever answers first gets it.
             let connecting = endpoints.iter().map(|endpoint| Box::pin(endpoint.connect(&self.settings)));

@@ -167,6 +167,7 @@ pub fn refused(status: &Status) -> Response<ReplyBody> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::request::framed_bytes;
     use crate::grpc::status::{Code, GRPC_STATUS};
     use futures::StreamExt;
     use http_body_util::BodyExt;
@@ -196,13 +197,26 @@ mod tests {
     #[tokio::test]
     async fn a_stream_that_fails_says_so_in_its_trailers() {
         let chunks = futures::stream::iter([
-            Ok(Chunk { bytes: Bytes::from_static(b"1"), messages: 1 }),
+            Ok(Chunk { bytes: framed_bytes(b"1"), messages: 1 }),
             Err(Status::new(Code::DataLoss, "etcdserver: corrupt cluster")),
             Ok(Chunk { bytes: Bytes::from_static(b"never sent"), messages: 1 }),
         ]);
         let (data, trailers) = frames(ReplyBody::stream(chunks.boxed())).await;
-        assert_eq!(data, [&b"1"[..]]);
+        assert_eq!(data, [framed_bytes(b"1")]);
         assert_eq!(trailers.unwrap()[GRPC_STATUS], "15");
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_ends_inside_a_message_is_reset() {
+        let late = Status::new(Code::DeadlineExceeded, "late");
+        for (end, reason) in [(Some(Err(late)), h2::Reason::CANCEL), (None, h2::Reason::INTERNAL_ERROR)] {
+            let half = Ok(Chunk { bytes: framed_bytes(b"12").slice(..6), messages: 1 });
+            let mut body = ReplyBody::stream(futures::stream::iter([half].into_iter().chain(end)).boxed());
+            assert!(body.frame().await.unwrap().unwrap().is_data());
+
+            let error = body.frame().await.unwrap().unwrap_err();
+            assert_eq!(error.downcast_ref::<h2::Error>().unwrap().reason(), Some(reason));
+        }
     }
 
     #[tokio::test]

@@ -124,7 +124,7 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
         match method {
             Method::Range => {
                 let (call, range) = admit(request, method, bytes).await?;
-                kv::range(&call, range).await
+                kv::range(&call, &range).await
             }
             Method::Put => {
                 let (call, put) = admit(request, method, bytes).await?;

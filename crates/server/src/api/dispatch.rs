@@ -57,7 +57,7 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
     }
 
     match method {
-        Method::Range => handle!(kv::range),
+        Method::Range => handle!(|call, range| kv::range(call, &range).await),
         Method::RangeStream => handle!(kv::range_stream),
         Method::Put => handle!(kv::put),
         Method::Txn => handle!(kv::txn),

@@ -27,10 +27,10 @@ const READINGS_MAX: usize = 8;
 /// A byte of the store's work takes this part of the time of a byte of an answer.
 const WORK_PART: u64 = 2;
 
-pub(super) async fn range(call: &Authorized, request: RangeRequest) -> Result<Reply, Status> {
-    match answer_range(call, &request).await {
+pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
+    match answer_range(call, request).await {
         // The box keeps the future of every other range small.
-        Err(status) if status.code == Code::DataLoss => Box::pin(range_when_repaired(call, &request)).await,
+        Err(status) if status.code == Code::DataLoss => Box::pin(range_when_repaired(call, request)).await,
         outcome => outcome,
     }
 }

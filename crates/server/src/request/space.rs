@@ -38,7 +38,14 @@ pub(super) struct Reserved<'a> {
     space: &'a Space,
     bytes: u64,
     /// Whether the write is applied, or never will be.
-    pub(super) is_settled: bool,
+    is_settled: bool,
+}
+
+impl Reserved<'_> {
+    /// Notes that the write has an outcome, unless it may still be applied.
+    pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
+        self.is_settled = !may_be_applied;
+    }
 }
 
 impl Drop for Reserved<'_> {

@@ -5,7 +5,10 @@
 
 use super::Authorized;
 use super::fair_queue::Permit;
+use super::space::Reserved;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::Either;
 use quorate_member::backend::Backend;
 use quorate_member::board::CallError;
 use quorate_net::turns;
@@ -28,12 +31,14 @@ const MEASURING_PART: u64 = 4;
 
 impl Authorized {
     /// Replicates an operation in the caller's name. The apply loop authorizes it again, in the order of the log.
-    pub(crate) async fn propose(&self, operation: Operation) -> Result<Reply, CallError> {
+    ///
+    /// This and [`Self::send`] are no `async fn`: each would keep a copy of the operation in the future of every put.
+    pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
         if cost::needs_allowance(&operation) {
-            // The box keeps the future of a plain write small.
-            return Box::pin(self.propose_measured(Arc::new(operation))).await;
+            Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
+        } else {
+            Either::Right(self.send(operation, None))
         }
-        self.send(operation, None).await
     }
 
     async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
@@ -71,19 +76,29 @@ impl Authorized {
         Ok((allowance, self.gate().costly_writes.acquire(connection, allowance.work).await))
     }
 
-    async fn send(&self, operation: Operation, allowance: Option<Cost>) -> Result<Reply, CallError> {
+    fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
         let (member, space) = (self.member(), &self.gate().space);
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
-        let mut room = match space.try_reserve(member, bytes) {
-            Some(room) => room,
-            None => Box::pin(space.reserve(member, bytes, || self.is_upkeep(&operation))).await?,
-        };
+        match space.try_reserve(member, bytes) {
+            Some(room) => Either::Left(self.send_within(room, operation, allowance)),
+            None => Either::Right(Box::pin(async move {
+                let room = space.reserve(member, bytes, || self.is_upkeep(&operation)).await?;
+                self.send_within(room, operation, allowance).await
+            })),
+        }
+    }
 
+    fn send_within<'a>(
+        &'a self,
+        mut room: Reserved<'a>,
+        operation: Operation,
+        allowance: Option<Cost>,
+    ) -> impl Future<Output = Result<Reply, CallError>> {
+        let member = self.member();
         let command =
             Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance };
-        let outcome = member.propose_noted(self.connection().number(), Some(&self.request.command), command).await;
-        room.is_settled = !matches!(outcome, Err(CallError::TimedOut));
-        outcome
+        let proposed = member.propose_noted(self.connection().number(), Some(&self.request.command), command);
+        proposed.inspect(move |outcome| room.settle_unless(matches!(outcome, Err(CallError::TimedOut))))
     }
 
     fn is_upkeep(&self, operation: &Operation) -> bool {

@@ -47,32 +47,35 @@ pub(crate) fn is_v2(path: &str) -> bool {
 }
 
 /// Answers a request whose path is below `/v2`.
-pub(crate) async fn answer(
+pub(crate) fn answer(
     gate: &Arc<Gate>,
     origin: Origin,
     request: Request<Sent>,
     stopping: Stopping,
-) -> Response<ReplyBody> {
+) -> impl Future<Output = Response<ReplyBody>> + Send {
+    // The future holds the parts only, not the request as well.
     let (head, body) = request.into_parts();
     let asker = V2Request::new(gate, origin, &head, stopping);
-    if gate.is_quarantined() {
-        return refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster");
-    }
-    let Some(path) = unescape_path(head.uri.path()) else {
-        return refusal(StatusCode::BAD_REQUEST, "400 Bad Request");
-    };
-    if let Some(response) = redirect(&head, &path) {
-        return response;
-    }
-    if path == b"/v2/keys" || path.starts_with(b"/v2/keys/") {
-        let response = keys::answer(&asker, &head, body, &path).await;
-        asker.finish(response.status());
-        return response;
-    }
-    match std::str::from_utf8(&path) {
-        // In a box, so that the answers about keys are no larger than they need be.
-        Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
-        Err(_) => not_found(),
+    async move {
+        if gate.is_quarantined() {
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster");
+        }
+        let Some(path) = unescape_path(head.uri.path()) else {
+            return refusal(StatusCode::BAD_REQUEST, "400 Bad Request");
+        };
+        if let Some(response) = redirect(&head, &path) {
+            return response;
+        }
+        if path == b"/v2/keys" || path.starts_with(b"/v2/keys/") {
+            let response = keys::answer(&asker, &head, body, &path).await;
+            asker.finish(response.status());
+            return response;
+        }
+        match std::str::from_utf8(&path) {
+            // In a box, so that the answers about keys are no larger than they need be.
+            Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
+            Err(_) => not_found(),
+        }
     }
 }
 
