@@ -81,7 +81,8 @@ impl Content {
             }
             schema::LEASE => {
                 let lease = Lease::decode(value).map_err(|_| "a value that is no lease")?;
-                checkpoint.leases.push(LeaseRecord { id: lease.id, ttl_s: lease.ttl, renewals: 0 });
+                let Lease { id, ttl: ttl_s, remaining_ttl } = lease;
+                checkpoint.leases.push(LeaseRecord { id, ttl_s, renewals: 0, remaining_s: remaining_ttl.max(0) });
             }
             schema::ALARM => checkpoint.alarms.push(AlarmMember::decode(key).map_err(|_| "a key that is no alarm")?),
             schema::MEMBERS => checkpoint.members.push(schema::parse_member(value).ok_or("a value that is no member")?),

@@ -10,7 +10,8 @@ use crate::v2::bucket::is_used;
 use bytes::Bytes;
 use quorate_store::error::DiskError;
 use quorate_store::export::Moment;
-use quorate_store::revlog::Records;
+use quorate_store::revision::Revision;
+use quorate_store::revlog::{Record, Records};
 use sha2::{Digest, Sha256};
 
 /// Length of the checksum behind the file, bytes.
@@ -21,7 +22,48 @@ enum Source {
     Listed(std::collections::btree_map::IntoIter<Vec<u8>, Vec<u8>>),
     /// Ids and TTLs.
     Leases(std::vec::IntoIter<(i64, i64)>),
-    Records(Box<Records>),
+    Records(Box<Marked>),
+}
+
+/// The records, with the empty one of etcd's `--bump-revision` in its place.
+struct Marked {
+    records: Records,
+    marker: Option<i64>,
+    /// The record that follows the marker.
+    held: Option<Record>,
+}
+
+impl Marked {
+    fn next(&mut self) -> Result<Option<Record>, DiskError> {
+        let record = self.held.take().map(Ok).or_else(|| self.records.next()).transpose()?;
+        let following = record.as_ref().map_or(i64::MAX, |record| record.revision.main);
+        let Some(revision) = marker_before(&mut self.marker, following) else { return Ok(record) };
+        self.held = record;
+        Ok(Some(Record { revision, deletion: false, key_value: Bytes::new() }))
+    }
+}
+
+/// Takes the marker if its place is before this revision.
+fn marker_before(marker: &mut Option<i64>, revision: i64) -> Option<Revision> {
+    marker.take_if(|main| *main < revision).map(|main| Revision { main, sub: 0 })
+}
+
+/// Measures the pairs that [`Marked`] gives.
+fn measure_records(records: Records, mut marker: Option<i64>, measure: &mut Measure) -> Result<(), DiskError> {
+    let mut pair = |revision: Revision, deletion, value_bytes| {
+        let (key, length) = revision.bucket_key(deletion);
+        measure.pair(&key[..length], value_bytes);
+    };
+    records.lengths(&mut |record| {
+        if let Some(revision) = marker_before(&mut marker, record.revision.main) {
+            pair(revision, false, 0);
+        }
+        pair(record.revision, record.deletion, record.key_value_bytes);
+    })?;
+    if let Some(revision) = marker_before(&mut marker, i64::MAX) {
+        pair(revision, false, 0);
+    }
+    Ok(())
 }
 
 impl BucketPairs for Source {
@@ -31,7 +73,7 @@ impl BucketPairs for Source {
         match self {
             Self::Listed(pairs) => Ok(pairs.next().map(|(key, value)| (key.into(), value.into()))),
             Self::Leases(leases) => Ok(leases.next().map(|(id, ttl)| lease_pair(id, ttl))),
-            Self::Records(records) => Ok(records.next().transpose()?.map(|record| {
+            Self::Records(records) => Ok(records.next()?.map(|record| {
                 let (key, length) = record.revision.bucket_key(record.deletion);
                 (Bytes::copy_from_slice(&key[..length]), record.key_value)
             })),
@@ -60,11 +102,9 @@ impl Export {
         for name in BUCKETS.into_iter().filter(|&name| name != schema::V2 || has_v2) {
             let source = match name {
                 schema::KEY => {
-                    moment.records()?.lengths(&mut |record| {
-                        let (key, length) = record.revision.bucket_key(record.deletion);
-                        measure.pair(&key[..length], record.key_value_bytes);
-                    })?;
-                    Source::Records(Box::new(moment.records()?))
+                    let marker = Some(checkpoint.bump_marker).filter(|&main| main > 0);
+                    measure_records(moment.records()?, marker, &mut measure)?;
+                    Source::Records(Box::new(Marked { records: moment.records()?, marker, held: None }))
                 }
                 schema::LEASE => {
                     for &(id, ttl) in &leases {

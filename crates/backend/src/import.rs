@@ -5,6 +5,7 @@
 use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};
 use crate::schema;
+use quorate_store::error::DiskError;
 use quorate_store::revision::Revision;
 use quorate_store::seed::StoreSeed;
 
@@ -18,6 +19,8 @@ pub struct Taken {
     pub records: u64,
     /// The newest revision that the file names.
     pub revision: i64,
+    /// The revision of the newest empty record that `--bump-revision` left; 0: none.
+    pub bump_marker: i64,
 }
 
 /// Tells all records of a file in order: the key in the bucket, its revision, whether it is a deletion, and the value.
@@ -42,14 +45,24 @@ pub fn seed_records(
     seed: &mut StoreSeed,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Taken, ContentError> {
+    take_records(reader, progress, |revision, deletion, key_value| seed.append(revision, deletion, key_value))
+}
+
+/// Passes all records of the file to `append`, as [`StoreSeed::append`] takes them.
+pub fn take_records(
+    reader: &Reader,
+    progress: &mut dyn FnMut(u64),
+    mut append: impl FnMut(Revision, bool, &[u8]) -> Result<(), DiskError>,
+) -> Result<Taken, ContentError> {
     let mut taken = Taken::default();
     each_record(reader, |_, revision, deletion, value| {
         taken.revision = taken.revision.max(revision.main);
         // A restore that raised the revision left an empty value there: it marks the revision and holds no key.
         if value.is_empty() && !deletion {
+            taken.bump_marker = revision.main;
             return Ok(());
         }
-        seed.append(revision, deletion, value)?;
+        append(revision, deletion, value)?;
         taken.records += 1;
         if taken.records.is_multiple_of(PROGRESS_RECORDS) {
             progress(taken.records);

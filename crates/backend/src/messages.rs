@@ -20,6 +20,22 @@ pub(crate) struct Lease {
     pub(crate) remaining_ttl: i64,
 }
 
+/// The remaining times of leases, in an entry. A renewal sets a time back to 0.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseCheckpoints {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) checkpoints: Vec<LeaseCheckpoint>,
+}
+
+/// The remaining time of one lease.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct LeaseCheckpoint {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
+    #[prost(int64, tag = "2")]
+    pub(crate) remaining_ttl: i64,
+}
+
 /// A record of the log.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct WalRecord {
@@ -153,6 +169,8 @@ pub(crate) struct InternalRequest {
     pub(crate) lease_revoke: Option<LeaseRevokeRequest>,
     #[prost(message, optional, tag = "10")]
     pub(crate) alarm: Option<AlarmRequest>,
+    #[prost(message, optional, tag = "11")]
+    pub(crate) lease_checkpoint: Option<LeaseCheckpoints>,
     #[prost(message, optional, tag = "100")]
     pub(crate) header: Option<RequestHeader>,
     #[prost(message, optional, tag = "1000")]

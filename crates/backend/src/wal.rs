@@ -11,6 +11,7 @@ use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
 use quorate_store::disk::{DiskFile, read_exact_at};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
 
@@ -102,6 +103,8 @@ pub struct WalTail {
     pub entries: Vec<WalEntry>,
     /// The changes of the v2 tree after the v2 snapshot; `None`: a part is missing.
     pub v2_steps: Option<Vec<Step>>,
+    /// The newest remaining time that the entries note for each lease, by id, seconds. 0: the lease was renewed.
+    pub lease_remainders_s: BTreeMap<i64, i64>,
     /// The highest index known to be committed.
     pub commit: u64,
     /// The newest term.
@@ -124,17 +127,24 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
         return Err(WalError::Gap { applied, first: first.index });
     }
     let is_whole = log.entries.first().is_none_or(|first| first.index <= v2_applied + 1);
-    let (mut entries, mut v2_steps) = (Vec::new(), Vec::new());
+    let (mut entries, mut v2_steps, mut lease_remainders_s) = (Vec::new(), Vec::new(), BTreeMap::new());
     for Kept { index, term, request, step } in log.entries {
         if index > applied {
             entries.push(WalEntry { index, term, batch: batch_of(&request) });
+            lease_remainders_s.extend(lease_remainders(&request));
         }
         if index > v2_applied {
             v2_steps.extend(step);
         }
     }
     let v2_steps = is_whole.then_some(v2_steps);
-    Ok(WalTail { entries, v2_steps, commit: log.state.commit, term: log.state.term })
+    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit: log.state.commit, term: log.state.term })
+}
+
+/// The ids and remaining times that an entry notes.
+fn lease_remainders(request: &[u8]) -> impl Iterator<Item = (i64, i64)> + use<> {
+    let noted = InternalRequest::decode(request).ok().and_then(|request| request.lease_checkpoint);
+    noted.into_iter().flat_map(|noted| noted.checkpoints).map(|lease| (lease.id, lease.remaining_ttl.max(0)))
 }
 
 /// An entry, without what nobody needs of it.
@@ -335,7 +345,7 @@ fn batch_of(request: &Bytes) -> Option<Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::messages::RequestHeader;
+    use crate::messages::{LeaseCheckpoint, LeaseCheckpoints, RequestHeader};
     use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
     use quorate_store::disk::Disk;
     use quorate_testing::{MemoryDisk, SeededRandom};
@@ -402,6 +412,17 @@ mod tests {
 
     fn tail(bytes: &[u8], applied: u64) -> Result<WalTail, WalError> {
         read_tail(&[file("1.wal", bytes)], applied, applied)
+    }
+
+    #[test]
+    fn the_newest_checkpoint_of_a_lease_counts() {
+        let mut log = Writing::default();
+        log.record(KIND_CRC, Vec::new());
+        for (index, (id, remaining_ttl)) in (1..).zip([(6, 10), (7, 900), (8, 900), (7, 600), (8, 0)]) {
+            let lease_checkpoint = Some(LeaseCheckpoints { checkpoints: vec![LeaseCheckpoint { id, remaining_ttl }] });
+            log.entry(index, 1, Some(InternalRequest { lease_checkpoint, ..InternalRequest::default() }));
+        }
+        assert_eq!(tail(&log.bytes, 1).expect("valid").lease_remainders_s, [(7, 600), (8, 0)].into());
     }
 
     #[test]

@@ -61,7 +61,12 @@ pub fn follow(
                     checkpoint.revision = revision;
                     checkpoint.compact_revision = checkpoint.compact_revision.max(compact_revision);
                     checkpoint.lease_count = leases.len() as u64;
-                    let record = |(count, (id, ttl_s)): (u64, (i64, i64))| LeaseRecord { id, ttl_s, renewals: count };
+                    let record = |(count, (id, ttl_s)): (u64, (i64, i64))| LeaseRecord {
+                        id,
+                        ttl_s,
+                        renewals: count,
+                        remaining_s: 0,
+                    };
                     checkpoint.leases = (1..).zip(leases).map(record).collect();
                     // The same on every machine, however much of the history came with the backup.
                     checkpoint.digest = revision as u64;

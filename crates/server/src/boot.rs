@@ -280,7 +280,7 @@ fn start_threads(
     metrics: &Arc<Metrics>,
     client_threads: usize,
 ) -> anyhow::Result<Running> {
-    let Data { store, mut wal, mut recovered, life, identity, .. } = data;
+    let Data { store, mut wal, mut recovered, life, identity, imported_leases, .. } = data;
     recovered.hard_state.term = recovered.hard_state.term.max(FOUNDING_TERM);
     let clock = Clock::start();
     let reader = store.reader();
@@ -298,7 +298,8 @@ fn start_threads(
         .enable_all()
         .build()
         .context("cannot start the node's runtime")?;
-    let point = store.position();
+    let mut point = store.position();
+    point.leases = imported_leases.unwrap_or(point.leases);
     let cluster_clock = Arc::new(ClusterClock::default());
     if let Some(time_ns) = point.v2_time_ns {
         cluster_clock.follow_v2(Instant::now(), time_ns);

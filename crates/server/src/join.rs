@@ -5,7 +5,9 @@
 
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
-use quorate_member::peer::{CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, VERSION_HEADER, fetch};
+use quorate_member::peer::{
+    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, SEED_HEADER, VERSION_HEADER, fetch,
+};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::downgrade::MinorVersion;
@@ -33,6 +35,17 @@ pub(crate) struct Cluster {
     level: FeatureLevel,
     /// The members that have connected to any of those asked.
     heard: BTreeSet<u64>,
+    /// Whether any of those asked has the data of a restore or an import.
+    is_seeded: bool,
+}
+
+/// How a first member without data begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Beginning {
+    /// With an empty store, like the others.
+    Empty,
+    /// With a snapshot from a member that was restored or imported. It must not lead before: that would discard the data.
+    FromSnapshot,
 }
 
 /// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.
@@ -80,8 +93,10 @@ pub(crate) async fn check_new(
     dialer: &TlsDialer,
     own_id: u64,
     own_cluster_id: u64,
-) -> anyhow::Result<()> {
-    let Some(cluster) = ask_members(&remote_urls(config), dialer, LOOK_PATIENCE, false).await else { return Ok(()) };
+) -> anyhow::Result<Beginning> {
+    let Some(cluster) = ask_members(&remote_urls(config), dialer, LOOK_PATIENCE, false).await else {
+        return Ok(Beginning::Empty);
+    };
     let is_own = cluster.id == own_cluster_id;
     let own_urls = config.initial_cluster.get(&config.name).into_iter().flatten().collect::<BTreeSet<_>>();
     // Of its own cluster's first members it may be one itself.
@@ -108,9 +123,10 @@ pub(crate) async fn check_new(
             reason = differing.as_str(),
             "another cluster runs at these addresses; this member makes a new one"
         );
-        return Ok(());
+        return Ok(Beginning::Empty);
     }
-    ensure_unknown(&cluster, own_id)
+    ensure_unknown(&cluster, own_id)?;
+    Ok(if cluster.is_seeded { Beginning::FromSnapshot } else { Beginning::Empty })
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so
@@ -180,6 +196,7 @@ async fn ask_members(urls: &[String], dialer: &TlsDialer, patience: Duration, is
                     // A member of another cluster knows nothing of this one.
                     if cluster.id == first.id {
                         first.heard.extend(cluster.heard);
+                        first.is_seeded |= cluster.is_seeded;
                     }
                     continue;
                 }
@@ -210,7 +227,8 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let heard = header(HEARD_HEADER).unwrap_or_default().split(',');
     let heard = heard.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
-    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard })
+    let is_seeded = header(SEED_HEADER).is_some_and(|seed| seed != "0");
+    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard, is_seeded })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {

@@ -106,6 +106,8 @@ impl Store {
             cluster_version: state.cluster_version.clone(),
             downgrade_target: state.downgrade_target.clone(),
             digest: state.digest,
+            seed: state.seed,
+            bump_marker: state.bump_marker,
             live_bytes: self.log.live_bytes(),
             lease_count: state.leases.count(),
             auth: state.auth.record(),

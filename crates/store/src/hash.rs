@@ -3,7 +3,7 @@
 //! CRC-32C over the bytes `key`, then, in revision order, each record's revision in etcd's 17- or 18-byte form and its
 //! encoded key-value. Records above the asked revision are left out; of those at or below the compact revision only what
 //! a compaction at the asked revision would keep counts (when that would keep anything at all), and a deletion exactly
-//! at the compact revision never does.
+//! at the compact revision never does. The empty record that etcd's `--bump-revision` leaves counts like a key that exists.
 //!
 //! Like etcd, every compaction hashes the history up to its revision before it forgets anything, and the newest ten of
 //! these hashes are what HashKV answers at those revisions: members compare them while they compact at different times.
@@ -12,6 +12,7 @@ use crate::compaction_hashes::HashKv;
 use crate::encode::key_of;
 use crate::error::Error;
 use crate::range::{KeyRange, RangeEnd};
+use crate::revision::Revision;
 use crate::revlog::{Record, Records};
 use crate::state::{Core, State, visible};
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub(crate) struct HashRun {
     /// While it is not known whether a compaction at `revision` keeps anything.
     search: Option<Search>,
     old: Vec<Record>,
+    /// The revision of etcd's empty record, until it is in the sum.
+    bump_marker: Option<i64>,
 }
 
 /// Looks for something that a compaction keeps: a key that exists at its revision or, where `deletions` count, was
@@ -75,7 +78,9 @@ impl HashRun {
     /// compaction at `revision` keeps a deletion that happened exactly there.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
         // What a compaction keeps matters only for records that an earlier one judged.
-        let is_known = compact_revision <= 0 || (revision == state.revision && state.index.live() > 0);
+        let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
+        let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
+        let is_known = compact_revision <= 0 || keeps_any;
         Self {
             scan: state.view.scan(0),
             sum: crc32c::crc32c(b"key"),
@@ -84,6 +89,7 @@ impl HashRun {
             reference: revision,
             search: (!is_known).then(|| Search { deletions, next: Bytes::new() }),
             old: Vec::new(),
+            bump_marker,
         }
     }
 
@@ -121,10 +127,19 @@ impl HashRun {
 
     fn finish(&mut self, core: &Core) -> Result<Option<u32>, Error> {
         self.add_kept(core);
+        self.add_marker_before(i64::MAX);
         Ok(Some(self.sum))
     }
 
+    fn add_marker_before(&mut self, revision: i64) {
+        if let Some(main) = self.bump_marker.take_if(|marker| *marker < revision) {
+            let (key, length) = Revision { main, sub: 0 }.bucket_key(false);
+            self.sum = crc32c::crc32c_append(self.sum, &key[..length]);
+        }
+    }
+
     fn add(&mut self, record: &Record) {
+        self.add_marker_before(record.revision.main);
         let (key, length) = record.revision.bucket_key(record.deletion);
         self.sum = crc32c::crc32c_append(crc32c::crc32c_append(self.sum, &key[..length]), &record.key_value);
     }

@@ -44,9 +44,10 @@ impl Leases {
         Self { by_id, unclaimed: BTreeMap::new(), count }
     }
 
-    /// For a checkpoint.
+    /// For a checkpoint. The records have no remaining time, since the store does not see renewals.
     pub(crate) fn records(&self) -> Vec<LeaseRecord> {
-        self.by_id.iter().map(|(&id, lease)| LeaseRecord { id, ttl_s: lease.ttl_s, renewals: lease.renewals }).collect()
+        let record = |(&id, &Lease { ttl_s, renewals, .. })| LeaseRecord { id, ttl_s, renewals, remaining_s: 0 };
+        self.by_id.iter().map(record).collect()
     }
 
     /// The newest count, for a checkpoint.

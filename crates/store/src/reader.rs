@@ -200,6 +200,12 @@ impl StoreReader {
         FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
+    /// The fingerprint of the data that a restore or an import gave the cluster. 0: the cluster began empty, or this store does not
+    /// know.
+    pub fn seed(&self) -> u64 {
+        self.core.state.read().seed
+    }
+
     /// The cluster version, for example "3.7.0"; empty before the first leader set it.
     pub fn cluster_version(&self) -> String {
         self.core.state.read().cluster_version.clone()

@@ -71,6 +71,10 @@ pub(crate) struct State {
     pub(crate) v2: v2::Tree,
     /// Running digest of all changes.
     pub(crate) digest: u64,
+    /// See [`crate::reader::StoreReader::seed`].
+    pub(crate) seed: u64,
+    /// The revision of the empty record that etcd's `--bump-revision` left; 0: none. It is at or below the compact revision.
+    pub(crate) bump_marker: i64,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
 }

@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 /// Commands applied under one hold of the lock, so that readers wait some 100 us at the most.
 const COMMANDS_PER_TURN: usize = 64;
 /// The revision of an empty store, as in etcd.
-pub(crate) const FIRST_REVISION: i64 = 1;
+pub const FIRST_REVISION: i64 = 1;
 
 /// Sizes that a member may choose for itself.
 #[derive(Clone, Copy, Debug)]
@@ -549,6 +549,8 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         auth: Arc::new(AuthView::load(checkpoint.auth.as_ref())),
         v2: v2::Tree::load(checkpoint.v2.as_ref()),
         digest: checkpoint.digest,
+        seed: checkpoint.seed,
+        bump_marker: checkpoint.bump_marker,
         applied_index: checkpoint.applied_index,
         applied_term: checkpoint.applied_term,
     }

@@ -10,8 +10,8 @@ use super::snapshot::Compared;
 use super::transport::{Task, Transport};
 use super::{
     CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER, HEARD_HEADER, LEVEL_HEADER,
-    PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
-    VERSION_HEADER, dial, snapshot,
+    PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER,
+    URLS_HEADER, VERSION_HEADER, dial, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
@@ -100,6 +100,7 @@ fn presented(answer: Answer, transport: &Transport) -> Answer {
     let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
     let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
+    let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
     with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
@@ -152,6 +153,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
             let message = match reason {
                 REMOVED => "rejected stream from remote peer because it was removed",
                 OTHER_CLUSTER => "request cluster ID mismatch",
+                OTHER_SEED => "refused a member that started from other data",
                 _ => "ignored streaming request",
             };
             let header =
@@ -237,6 +239,12 @@ fn release_of(headers: &http::HeaderMap) -> Release {
 const OTHER_CLUSTER: &str = "cluster ID mismatch: the data of one of the two members is another cluster's; a member that is to \
                              join begins with an empty data folder and --initial-cluster-state=existing";
 
+/// To a member whose folder was made of other data. Raft would take both stores for equal, since their logs begin at the same index.
+const OTHER_SEED: &str = "seed mismatch: the two members were restored or imported from different data. Keep the members that have \
+                          the right data. If they are a majority, replace each other one (`quorate ctl member replace`). If not, stop \
+                          all members and restore one snapshot on each machine, or import one member and add the others with empty \
+                          data folders";
+
 /// Who sends, if everything about it is right.
 fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, &'static str> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -255,6 +263,11 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
+    }
+    // A member that joined empty has no seed until its first snapshot, and earlier releases name none.
+    let (seed, own_seed) = (id(SEED_HEADER).unwrap_or(0), transport.seed());
+    if seed != own_seed && seed != 0 && own_seed != 0 {
+        return Err(OTHER_SEED);
     }
     if release_of(headers).level < transport.config().reader.feature_level() {
         return Err(TOO_OLD);

@@ -1,7 +1,8 @@
 //! Connecting to a peer: TCP, the upgrade request, the socket's settings.
 
 use super::{
-    CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, TO_HEADER, URLS_HEADER, VERSION_HEADER,
+    CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER,
+    VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
@@ -77,6 +78,8 @@ pub struct Route {
     pub to: u64,
     /// This process.
     pub process: u64,
+    /// The seed of this member's store.
+    pub seed: u64,
     pub own_urls: OwnUrls,
 }
 
@@ -212,7 +215,7 @@ pub(super) async fn upgrade(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {more}Content-Length: 0\r\n\r\n",
+         {SEED_HEADER}: {:x}\r\n{more}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
@@ -220,6 +223,7 @@ pub(super) async fn upgrade(
         route.own_urls.all.lock(),
         quorate_net::version::QUORATE,
         FeatureLevel::NEWEST.0,
+        route.seed,
     );
     let answer = async {
         stream.write_all(request.as_bytes()).await?;

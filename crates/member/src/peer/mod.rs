@@ -69,6 +69,8 @@ pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 pub const VERSION_HEADER: &str = "x-quorate-version";
 /// Header: the highest feature level that this release understands.
 pub const LEVEL_HEADER: &str = "x-quorate-level";
+/// Header: the fingerprint of the data that a restore or an import gave the member, in hex; 0 or absent: none is known.
+pub const SEED_HEADER: &str = "x-quorate-seed";
 /// Header of answers: the cluster's feature level.
 pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 

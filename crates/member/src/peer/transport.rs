@@ -21,6 +21,7 @@ use quorate_text::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -67,6 +68,8 @@ struct Inner {
     offering: Offering,
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
+    /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
+    seed: AtomicU64,
     /// When it was last told that a sender of messages was refused.
     refusals: Mutex<Reminder>,
     /// Held while records are read for another member.
@@ -91,12 +94,14 @@ pub struct Transport {
 impl Transport {
     pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
+        let seed = AtomicU64::new(config.reader.seed());
         Self {
             inner: Arc::new(Inner {
                 config: Arc::new(config),
                 offering,
                 peers: Mutex::default(),
                 own_urls,
+                seed,
                 refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
                 lending: Arc::new(Semaphore::new(1)),
             }),
@@ -110,6 +115,11 @@ impl Transport {
 
     pub fn config(&self) -> &PeerConfig {
         &self.inner.config
+    }
+
+    /// The seed that this member names, and that it compares the seeds of others with.
+    pub(super) fn seed(&self) -> u64 {
+        self.inner.seed.load(Relaxed)
     }
 
     /// Follows the member table: links to new members open, those to removed ones close.
@@ -127,6 +137,14 @@ impl Transport {
         if peers.stopped {
             return;
         }
+
+        // A snapshot brings its sender's seed. The members that this one took without a seed must pass the check again.
+        let seed = config.reader.seed();
+        if self.inner.seed.swap(seed, Relaxed) != seed {
+            peers.by_id.clear();
+            peers.remotes.clear();
+        }
+
         peers.remotes.retain(|id, _| !wanted.contains_key(id) && !is_removed(*id));
         let Peers { by_id, remotes, .. } = &mut *peers;
         by_id.retain(|id, _| {
@@ -332,6 +350,6 @@ impl Transport {
         let config = &self.inner.config;
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
-        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, own_urls }
+        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed: self.seed(), own_urls }
     }
 }

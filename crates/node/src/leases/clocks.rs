@@ -1,7 +1,7 @@
 //! The deadline of each lease, on this member's steady clock.
 //!
 //! Invariant: no deadline here is earlier than a renewal that this member has acknowledged. Where it does not know, it counts a whole
-//! TTL from the moment at which it learns of the lease.
+//! TTL from the moment at which it learns of the lease. Only the first process on an imported folder begins with less.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
@@ -50,11 +50,14 @@ impl LeaseClocks {
     /// Takes the leases of a store that was opened or installed.
     pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
         let known = std::mem::take(&mut self.by_id);
-        for &LeaseRecord { id, ttl_s, renewals } in records {
-            let clock = match known.get(&id) {
+        for &LeaseRecord { id, ttl_s, renewals, remaining_s } in records {
+            let mut clock = match known.get(&id) {
                 Some(clock) if clock.renewals == renewals => *clock,
                 _ => self.applied_clock(now_ms, id, ttl_ms(ttl_s), renewals),
             };
+            if remaining_s > 0 {
+                clock.deadline_ms = clock.deadline_ms.min(now_ms.saturating_add(ttl_ms(remaining_s)));
+            }
             self.by_id.insert(id, clock);
         }
         self.reorder();

@@ -23,6 +23,11 @@ impl LeaseCopy {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
+    /// The empty copy of the first process of a member, which cannot have forgotten a renewal.
+    pub(crate) fn first(name: u64) -> Self {
+        Self { uninformed_since_ms: None, ..Self::new(0, name) }
+    }
+
     /// The name that the leader is told with each reply to a heartbeat.
     pub(crate) fn name(&self) -> u64 {
         self.name

@@ -30,7 +30,9 @@ impl Leases {
     pub(super) fn new(now_ms: u64, process: u64, records: &[LeaseRecord]) -> Self {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
-        let copy = LeaseCopy::new(now_ms, process);
+        // Only a member's first process is given remaining times.
+        let is_first = records.iter().any(|record| record.remaining_s > 0);
+        let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
     }
 }

@@ -183,7 +183,10 @@ impl ModelStore {
     }
 
     fn lease_records(&self) -> Vec<LeaseRecord> {
-        self.leases.iter().map(|(&id, &(ttl_s, renewals))| LeaseRecord { id, ttl_s, renewals }).collect()
+        self.leases
+            .iter()
+            .map(|(&id, &(ttl_s, renewals))| LeaseRecord { id, ttl_s, renewals, remaining_s: 0 })
+            .collect()
     }
 
     pub(super) fn point(&self) -> SnapshotPoint {

@@ -3,7 +3,7 @@
 use super::room::make_room;
 use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
-use crate::join;
+use crate::join::{self, Beginning};
 use anyhow::{Context, Error, bail, ensure};
 use quorate_folder::disk::{Durability, RealDisk};
 use quorate_folder::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
@@ -14,7 +14,7 @@ use quorate_member::metrics::Metrics;
 use quorate_net::tls::TlsDialer;
 use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::ConfState;
+use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::Act;
 use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
@@ -38,11 +38,21 @@ pub(super) fn folders(config: &Config) -> Folders {
     Folders { data: config.data_dir.clone(), wal: config.wal_dir.clone() }
 }
 
+/// The store's checkpoint, without a change to the folder. What is wrong with the store is told when it is opened for use.
+fn read_checkpoint(folders: &Folders) -> Option<Checkpoint> {
+    Home::open(Arc::new(ReadingDisk::new(folders.member())), STORE).ok()?.1
+}
+
+/// The leases of a folder on which no member has run, with the times that they had left in etcd. A later process must not use
+/// these times: it may have forgotten a renewal.
+fn imported_leases(folders: &Folders) -> Option<Vec<LeaseRecord>> {
+    let is_first = folders.has_store() && !folders.has_begun();
+    is_first.then(|| read_checkpoint(folders)).flatten().map(|checkpoint| checkpoint.leases)
+}
+
 /// Refuses a store without its log, but for what a first start left that was killed.
 fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
-    let opened = Home::open(Arc::new(ReadingDisk::new(folders.member())), STORE);
-    // What is wrong with the store is told when it is opened for use.
-    let Ok((_, Some(checkpoint))) = opened else { return Ok(()) };
+    let Some(checkpoint) = read_checkpoint(folders) else { return Ok(()) };
     ensure!(
         checkpoint.applied_index == 0 && !folders.has_begun(),
         "{} has a store, but there is no log in {}. Is that the --wal-dir that the member ran with, and its disk mounted? Only if the log is \
@@ -98,6 +108,8 @@ pub(super) struct Data {
     pub(super) identity: wal::Identity,
     /// Of a cluster that is made now.
     pub(super) initial_members: Vec<Member>,
+    /// See [`imported_leases`].
+    pub(super) imported_leases: Option<Vec<LeaseRecord>>,
 }
 
 /// Opens store and log, or makes them for a new member.
@@ -136,6 +148,7 @@ pub(super) fn open_data(
             folders.member().display()
         );
     }
+    let imported_leases = imported_leases(&folders);
     // The store writes when it is opened, too.
     let keeps_spares = make_room(&folders);
     let store_config = StoreConfig { revlog: REVISION_LOG };
@@ -185,7 +198,7 @@ pub(super) fn open_data(
         // The store needs the room more than followers that lag, who get a snapshot then.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
-    Ok(Data { store, wal, recovered, life, identity, initial_members })
+    Ok(Data { store, wal, recovered, life, identity, initial_members, imported_leases })
 }
 
 impl Data {
@@ -225,8 +238,11 @@ fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyh
     voters.sort_unstable();
     let own = members.iter().find(|member| member.name == config.name).expect("verify_bootstrap checked it");
     let identity = wal::Identity { cluster_id: cluster_id(&voters), member_id: own.id };
-    runtime.block_on(join::check_new(config, dialer, own.id, identity.cluster_id))?;
-    Ok((identity, Bootstrap { members, conf_state: ConfState { voters, ..ConfState::default() } }))
+    let conf_state = match runtime.block_on(join::check_new(config, dialer, own.id, identity.cluster_id))? {
+        Beginning::Empty => ConfState { voters, ..ConfState::default() },
+        Beginning::FromSnapshot => ConfState::default(),
+    };
+    Ok((identity, Bootstrap { members, conf_state }))
 }
 
 /// A member of a cluster that runs: it knows the others, and has nothing of the log.

@@ -61,7 +61,7 @@ impl Fixture {
         for main in 2..30 {
             append(&mut log, main);
         }
-        let lease = |id| LeaseRecord { id, ttl_s: 60, renewals: 1 };
+        let lease = |id| LeaseRecord { id, ttl_s: 60, renewals: 1, remaining_s: 0 };
         let checkpoint = Checkpoint {
             applied_index: 17,
             revision: 29,
