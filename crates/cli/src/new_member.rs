@@ -2,6 +2,7 @@
 //!
 //! Invariant: `--wal-dir` names the folder that a member is started with.
 
+use quorate_folder::build::Built;
 use quorate_folder::initial_cluster::NewCluster;
 use quorate_folder::layout::Folders;
 use quorate_text::flags::{Flag, Kind, Values};
@@ -53,6 +54,14 @@ pub(crate) fn next_step(values: &Values, folders: &Folders) -> String {
     let given = ["initial-cluster", "initial-advertise-peer-urls"].iter().filter(|name| values.is_given(name));
     let flags: String = given.map(|name| format!(" --{name} {}", values.text(name))).collect();
     format!("Start it with: quorate server --name {} {}{flags}", values.text("name"), folders_text(folders))
+}
+
+/// A line with the seed of an imported folder, if other members must have the same; else nothing.
+pub(crate) fn seed_note(cluster: &NewCluster, built: &Built) -> String {
+    if cluster.members.len() < 2 {
+        return String::new();
+    }
+    format!("Its seed is {:016x}. Members with different seeds refuse each other.\n", built.checkpoint.seed)
 }
 
 /// The cluster that the flags of a restore describe.

@@ -1,22 +1,25 @@
 //! Makes a member's folder out of history from elsewhere.
 //!
 //! Owns the order: store, what is applied on top, what the new cluster is, the log. Invariants: a folder that could not be made
-//! whole is removed again, and one that nobody could remove any more says that it is not whole; what another process made is never
-//! removed nor written to.
+//! whole is removed again, and one that nobody could remove any more says that it is not whole; what another process finished or
+//! still makes is never removed nor written to.
 
 use crate::disk::{Durability, RealDisk, create_mark, create_new_folder_durably};
+use crate::fingerprint::fingerprint;
 use crate::initial_cluster::NewCluster;
-use crate::layout::{Folders, MEMBER, REVISION_LOG, STORE, holds_only, is_vacant, wal_config};
-use crate::lock::{LOCK, lock_folder};
+use crate::layout::{Folders, REVISION_LOG, STORE, is_vacant, wal_config};
+use crate::lock::lock_folder;
 use anyhow::{Context, bail};
 use quorate_backend::wal::WalEntry;
 use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Wal};
-use quorate_proto::quoratepb::{Checkpoint, ConfState};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
+use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::disk::Disk;
 use quorate_store::members::Membership;
 use quorate_store::seed::{StoreSeed, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
@@ -45,13 +48,14 @@ pub struct Built {
     pub latest_revision: i64,
 }
 
-/// Refuses places that hold something, in etcdutl's words.
+/// Refuses places that hold something, in etcdutl's words. What an interrupted restore or import left counts as nothing.
 pub fn ensure_vacant(folders: &Folders) -> anyhow::Result<()> {
-    if !is_vacant(&folders.data) {
+    let is_unfinished = folders.is_unfinished();
+    if !is_unfinished && !is_vacant(&folders.data) {
         bail!(occupied(&folders.data));
     }
     match &folders.wal {
-        Some(wal) if wal.exists() => bail!(wal_exists(wal)),
+        Some(wal) if wal.exists() && !(is_unfinished && is_vacant(wal)) => bail!(wal_exists(wal)),
         _ => Ok(()),
     }
 }
@@ -91,13 +95,18 @@ struct Claimed<'folders> {
 impl<'folders> Claimed<'folders> {
     /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others change nothing.
     fn take(folders: &'folders Folders) -> anyhow::Result<Self> {
-        let had_data = folders.data.is_dir();
+        let (had_data, was_unfinished) = (folders.data.is_dir(), folders.is_unfinished());
         let lock = lock_folder(&folders.member(), Durability::Synced)?;
-        if !holds_only(&folders.data, MEMBER) || !holds_only(&folders.member(), LOCK) {
+        if !folders.is_unfinished() {
             bail!(occupied(&folders.data));
         }
+
+        // The process that began here is gone, since it held the lock.
         let claimed = Self { folders, had_data, _lock: lock };
+        claimed.clear_member().with_context(|| format!("cannot empty {}", folders.member().display()))?;
+
         if let Some(wal) = &folders.wal
+            && !(was_unfinished && wal.is_dir() && is_vacant(wal))
             && let Err(error) = create_new_folder_durably(wal, Durability::Synced)
         {
             claimed.remove_member();
@@ -113,9 +122,20 @@ impl<'folders> Claimed<'folders> {
     /// this process may be killed, and another one may want the place.
     fn remove(&self) {
         let _ = fs::remove_dir_all(self.folders.wal_folder());
-        let _ = fs::remove_dir_all(self.folders.member().join(STORE));
-        let _ = fs::remove_file(self.folders.unfinished());
+        let _ = self.clear_member();
         self.remove_member();
+    }
+
+    /// Removes everything from the member's folder but the lock, and the mark last.
+    fn clear_member(&self) -> io::Result<()> {
+        let unless_absent = |removed: io::Result<()>| match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        unless_absent(fs::remove_dir_all(Folders::new(&self.folders.data).wal_folder()))?;
+        unless_absent(fs::remove_dir_all(self.folders.member().join(STORE)))?;
+        unless_absent(fs::remove_file(self.folders.download()))?;
+        unless_absent(fs::remove_file(self.folders.unfinished()))
     }
 
     fn remove_member(&self) {
@@ -134,7 +154,7 @@ fn make<'a>(
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
     let mut seeding = StoreSeed::begin(disk.clone(), STORE, REVISION_LOG)?;
     let (checkpoint, plan) = seed(&mut seeding)?;
-    seeding.finish(checkpoint)?;
+    let leases = seeding.finish(checkpoint)?.leases;
     if let Some(on_top) = plan.on_top {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
         on_top(&mut store)?;
@@ -167,12 +187,30 @@ fn make<'a>(
             checkpoint.revision = checkpoint.revision.saturating_add(bump);
             checkpoint.compact_revision = checkpoint.revision;
         }
+        keep_remaining_times(checkpoint, &leases);
+        adopt_space_alarms(checkpoint);
+        checkpoint.seed = fingerprint(checkpoint);
     })?;
     if is_too_large {
         bail!("--bump-revision is too large: the newest revision is {latest_revision}");
     }
     begin_log(folders, cluster, &checkpoint, conf_state)?;
     Ok(Built { checkpoint, latest_revision })
+}
+
+/// Gives the leases of `before` their remaining times back: a store that applied entries on top has dropped them.
+fn keep_remaining_times(checkpoint: &mut Checkpoint, before: &[LeaseRecord]) {
+    let times: BTreeMap<_, _> = before.iter().map(|lease| ((lease.id, lease.renewals), lease.remaining_s)).collect();
+    for lease in &mut checkpoint.leases {
+        lease.remaining_s = times.get(&(lease.id, lease.renewals)).copied().unwrap_or(0);
+    }
+}
+
+/// A NOSPACE alarm was about the quota of the old cluster. The new one counts it as its own, and so clears it once there is room.
+fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
+    let is_own =
+        |alarm: &&AlarmMember| checkpoint.own_alarms.contains(alarm) || alarm.alarm == AlarmType::Nospace as i32;
+    checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
 /// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any moment,
@@ -278,6 +316,28 @@ mod tests {
         assert!(refusal(&folders).contains("not empty"));
         assert!(folders.has_store() && folders.has_log() && !other_data.data.exists());
         fs::remove_dir_all(&folder).expect("removed");
+    }
+
+    /// A kill may come before the mark, during the download or while the store is written.
+    #[test]
+    fn what_a_kill_leaves_is_taken_over() {
+        let (folder, cluster) = scene("again");
+        let folders = Folders { data: folder.join("data"), wal: Some(folder.join("wal")) };
+        for left in [&["lock"][..], &["lock", "unfinished", "download"], &["unfinished", "store/CURRENT", "wal/old"]] {
+            fs::create_dir_all(folder.join("wal")).expect("a folder");
+            for path in left.iter().map(|name| folders.member().join(name)) {
+                fs::create_dir_all(path.parent().expect("in the member's folder")).expect("a folder");
+                fs::write(path, "old").expect("a file");
+            }
+            build(&folders, &cluster, one_key).expect("taken over");
+            assert!(folders.ensure_usable().is_ok() && folders.has_log() && !folders.download().exists(), "{left:?}");
+            assert!(build(&folders, &cluster, one_key).is_err(), "a finished folder stays");
+
+            // A log that is there may be another member's.
+            fs::write(folders.unfinished(), "").expect("a mark");
+            assert!(build(&folders, &cluster, one_key).is_err() && folders.has_log());
+            fs::remove_dir_all(&folder).expect("removed");
+        }
     }
 
     #[test]

@@ -1,78 +1,132 @@
 //! A new member's folder out of a backup of a running cluster, and of what is changed there while it is made.
 //!
 //! Owns the way into the folder; where changes come from is the caller's. Invariants: revisions, and the order within each, are the
-//! cluster's own, so that whoever watched there can go on here; folders that were made on several machines and end at the same revision
-//! make one cluster.
+//! cluster's own, so that its watchers can go on here; two folders get the same seed exactly if clients find the same data in both,
+//! however much of the history came with the backup.
 
 use crate::build::{Built, Plan, build};
+use crate::history_digest::HistoryDigest;
 use crate::initial_cluster::NewCluster;
 use crate::layout::Folders;
 use crate::restore::{HashCheck, checkpoint_of, open_backup};
-use anyhow::ensure;
+use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use quorate_backend::import::seed_records;
-use quorate_proto::quoratepb::LeaseRecord;
+use quorate_backend::import::take_records;
+use quorate_proto::etcdserverpb::AlarmMember;
+use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_store::revision::Revision;
+use quorate_store::seed::StoreSeed;
 use std::path::Path;
+
+/// The source of a folder's data. The methods are called in this order, and may wait.
+pub trait Feed {
+    /// Writes a backup of the cluster to this path, which is in the new folder.
+    fn download(&mut self, path: &Path) -> anyhow::Result<()>;
+    /// Is told what the backup holds beside its records.
+    fn copied(&mut self, backup: &Checkpoint);
+    /// Returns what happened next, from the revision after the backup's on.
+    fn next(&mut self) -> anyhow::Result<Next>;
+}
 
 /// What comes after the backup.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Next {
-    /// A change, in order.
-    Change {
-        /// Its place in history.
-        revision: Revision,
-        /// Whether it deletes the key.
-        deletion: bool,
-        /// The encoded `mvccpb.KeyValue`.
-        key_value: Bytes,
-    },
+    /// Whole revisions, in order.
+    Changes(Vec<Change>),
     /// That was all.
-    End {
-        /// The newest revision.
-        revision: i64,
-        /// Older revisions are gone; 0: as in the backup.
-        compact_revision: i64,
-        /// Ids and granted TTLs, ascending.
-        leases: Vec<(i64, i64)>,
-    },
+    End(End),
 }
 
-/// Makes the folder. `begun` is told the backup's revision; from the one behind it on, `next` is asked.
-pub fn follow(
-    file: &Path,
-    folders: &Folders,
-    cluster: &NewCluster,
-    begun: impl FnOnce(i64),
-    mut next: impl FnMut() -> anyhow::Result<Next>,
-) -> anyhow::Result<Built> {
-    let (reader, content) = open_backup(file, HashCheck::Required)?;
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    /// Its place in history.
+    pub revision: Revision,
+    /// Whether it deletes the key.
+    pub deletion: bool,
+    /// The encoded `mvccpb.KeyValue`.
+    pub key_value: Bytes,
+}
+
+/// The state of the cluster at the end, as far as no change tells it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct End {
+    /// The newest revision.
+    pub revision: i64,
+    /// Older revisions are gone.
+    pub compact_revision: i64,
+    /// The number of keys, which the folder must have, too.
+    pub keys: u64,
+    /// The leases; their `renewals` are ignored.
+    pub leases: Vec<LeaseRecord>,
+    /// The alarms.
+    pub alarms: Vec<AlarmMember>,
+}
+
+/// Makes the folder.
+pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> anyhow::Result<Built> {
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
-        let taken = seed_records(&reader, seed, &mut |_| {})?;
-        let mut checkpoint = checkpoint_of(content, taken.revision);
-        begun(checkpoint.revision);
-        loop {
-            match next()? {
-                Next::Change { revision, deletion, key_value } => seed.append(revision, deletion, &key_value)?,
-                Next::End { revision, compact_revision, leases } => {
-                    let last = seed.last_revision().main.max(checkpoint.revision);
-                    ensure!(last <= revision, "revision {last} came behind the end at {revision}");
-                    checkpoint.revision = revision;
-                    checkpoint.compact_revision = checkpoint.compact_revision.max(compact_revision);
-                    checkpoint.lease_count = leases.len() as u64;
-                    let record = |(count, (id, ttl_s)): (u64, (i64, i64))| LeaseRecord {
-                        id,
-                        ttl_s,
-                        renewals: count,
-                        remaining_s: 0,
-                    };
-                    checkpoint.leases = (1..).zip(leases).map(record).collect();
-                    // The same on every machine, however much of the history came with the backup.
-                    checkpoint.digest = revision as u64;
-                    return Ok((checkpoint, Plan { position, ..Plan::default() }));
+        let mut history = HistoryDigest::default();
+        let backup = copy(&folders.download(), feed, seed, &mut history)?;
+        feed.copied(&backup);
+
+        let end = loop {
+            match feed.next()? {
+                Next::Changes(changes) => {
+                    for Change { revision, deletion, key_value } in changes {
+                        seed.append(revision, deletion, &key_value)?;
+                        history.add(revision, deletion, &key_value);
+                    }
                 }
+                Next::End(end) => break end,
             }
+        };
+
+        // The feed may have used the file again.
+        let _ = std::fs::remove_file(folders.download());
+
+        let last = seed.last_revision().main.max(backup.revision);
+        ensure!(last == end.revision, "the changes end at revision {last}, and etcd's at {}", end.revision);
+        if history.keys() != end.keys {
+            let (found, wanted) = (history.keys(), end.keys);
+            bail!("etcd has {wanted} keys at revision {last}, but its changes lead to {found}: begin again");
         }
+        Ok((checkpoint_at(end, backup, &history), Plan { position, ..Plan::default() }))
     })
+}
+
+/// Everything but the records of a backup that a member has sent.
+pub fn read_backup(file: &Path) -> anyhow::Result<Checkpoint> {
+    Ok(open_backup(file, HashCheck::Required)?.1.checkpoint)
+}
+
+/// Takes the records of a backup, and returns the rest of it.
+fn copy(
+    file: &Path,
+    feed: &mut dyn Feed,
+    seed: &mut StoreSeed,
+    history: &mut HistoryDigest,
+) -> anyhow::Result<Checkpoint> {
+    feed.download(file)?;
+    let (reader, content) = open_backup(file, HashCheck::Required)?;
+    std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
+
+    let taken = take_records(&reader, &mut |_| {}, |revision, deletion, key_value| {
+        seed.append(revision, deletion, key_value)?;
+        history.add(revision, deletion, key_value);
+        Ok(())
+    })?;
+    Ok(checkpoint_of(content, taken))
+}
+
+fn checkpoint_at(end: End, backup: Checkpoint, history: &HistoryDigest) -> Checkpoint {
+    let End { revision, compact_revision, mut leases, mut alarms, .. } = end;
+    leases.sort_unstable_by_key(|lease| lease.id);
+    leases.iter_mut().zip(1..).for_each(|(lease, count)| lease.renewals = count);
+    alarms.sort_unstable_by_key(|alarm| (alarm.member_id, alarm.alarm));
+
+    // A digest of 0 would be replaced by that of all records, with the unreachable ones.
+    let digest = history.after_compaction(compact_revision).max(1);
+    Checkpoint { revision, compact_revision, digest, lease_count: leases.len() as u64, leases, alarms, ..backup }
 }

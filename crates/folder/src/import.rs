@@ -111,7 +111,10 @@ pub fn import(
     let built = build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
         records = taken.records;
-        let mut checkpoint = checkpoint_of(content, taken.revision);
+        let mut checkpoint = checkpoint_of(content, taken);
+        for lease in &mut checkpoint.leases {
+            lease.remaining_s = tail.lease_remainders_s.get(&lease.id).copied().unwrap_or(lease.remaining_s);
+        }
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);

@@ -1,6 +1,7 @@
 //! Where the parts of a data folder lie, and the sizes of their files.
 
 use crate::disk::create_mark;
+use crate::lock::LOCK;
 use anyhow::{Context, bail};
 use quorate_node::wal::WalConfig;
 use quorate_store::revlog::RevLogConfig;
@@ -131,14 +132,26 @@ impl Folders {
         self.member().join("unfinished")
     }
 
+    /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process still runs.
+    pub(crate) fn is_unfinished(&self) -> bool {
+        let member = self.member();
+        holds_only(&self.data, MEMBER)
+            && (self.unfinished().exists() || is_vacant(&member) || holds_only(&member, LOCK))
+    }
+
+    /// The snapshot that an import downloads. It lies in the folder, since the user may have no right to write beside it.
+    pub(crate) fn download(&self) -> PathBuf {
+        self.member().join("download")
+    }
+
     /// Refuses a folder that holds something, but no member: a new one would begin with nothing beside the data that somebody meant.
     pub fn ensure_usable(&self) -> anyhow::Result<()> {
         let name = self.data.display();
         self.ensure_readable()?;
         if self.unfinished().exists() {
             bail!(
-                "{name} is not whole: a restore, an import or a recovery into it was interrupted. Remove the folder, and that \
-                 of --wal-dir if there is one, and begin that anew"
+                "{name} is not whole: a restore, an import or a recovery into it was interrupted or still runs. Run that \
+                 command again"
             );
         }
         if !self.has_store() && self.is_of_etcd() {

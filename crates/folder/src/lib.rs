@@ -7,7 +7,9 @@
 pub mod build;
 pub mod check;
 pub mod disk;
+mod fingerprint;
 pub mod follow;
+mod history_digest;
 pub mod import;
 pub mod initial_cluster;
 pub mod layout;

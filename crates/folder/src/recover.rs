@@ -265,6 +265,8 @@ impl Survivor {
             for alarms in [&mut old.alarms, &mut old.own_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
             }
+            // The old member may have renewed a lease since its first checkpoint.
+            old.leases.iter_mut().for_each(|lease| lease.remaining_s = 0);
             // A log begins behind an entry: 0 would be a member that never ran.
             let applied_index = old.applied_index.max(1);
             let applied_term = old.applied_term.max(1);

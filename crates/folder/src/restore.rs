@@ -11,9 +11,10 @@ use anyhow::{Context, bail};
 use quorate_backend::bbolt::Reader;
 use quorate_backend::content::Content;
 use quorate_backend::export::SUM_BYTES;
-use quorate_backend::import::seed_records;
+use quorate_backend::import::{Taken, seed_records};
 use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::disk::DiskFile;
+use quorate_store::store::FIRST_REVISION;
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
@@ -65,9 +66,10 @@ fn numbers(bytes: &[u8]) -> String {
 }
 
 /// The checkpoint of what a file holds. Members and position are the new cluster's.
-pub fn checkpoint_of(content: Content, revision: i64) -> Checkpoint {
+pub(crate) fn checkpoint_of(content: Content, taken: Taken) -> Checkpoint {
     Checkpoint {
-        revision: revision.max(content.checkpoint.compact_revision),
+        revision: taken.revision.max(content.checkpoint.compact_revision).max(FIRST_REVISION),
+        bump_marker: taken.bump_marker,
         conf_state: None,
         members: Vec::new(),
         removed_members: Vec::new(),
@@ -104,6 +106,6 @@ pub fn restore(
     build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
         let plan = Plan { position, revision_bump, ..Plan::default() };
-        Ok((checkpoint_of(content, taken.revision), plan))
+        Ok((checkpoint_of(content, taken), plan))
     })
 }

@@ -2,6 +2,7 @@
 
 use super::folders::{cluster, folders, next_step, path, revision_bump};
 use crate::ctl::failure::Failure;
+use crate::new_member::seed_note;
 use crate::progress::Progress;
 use quorate_folder::import::import as import_folder;
 use quorate_proto::quoratepb::V2Record;
@@ -46,7 +47,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
             imported.uncommitted
         );
     }
-    println!("{}", next_step(values, &folders));
+    println!("{}{}", seed_note(&cluster, &imported.built), next_step(values, &folders));
     Ok(())
 }
 

@@ -50,8 +50,8 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
     let mut file =
         file.map_err(|error| interrupted(format!("could not open {part} (open {part}: {})", io_text::reason(&error))))?;
     let deadline = if is_limited { client.command_deadline() } else { None };
-    let received = match before(deadline, receive(&mut client, &mut file, &part, deadline)).await {
-        Ok(received) => received,
+    let received = match before(deadline, receive(&mut client, &mut file, deadline)).await {
+        Ok(received) => received.map_err(|error| interrupted(error.text(&part))),
         Err(error) => Err(interrupted(error.to_string())),
     };
     // Whatever broke when the time was over, that is why.
@@ -103,18 +103,36 @@ fn open_alone(path: &Path) -> std::io::Result<File> {
     }
 }
 
-/// Writes the stream into the file of this name; answers the storage version that it begins with.
-pub(super) async fn receive(
-    client: &mut Client,
-    file: &mut File,
-    name: &str,
-    deadline: Deadline,
-) -> Result<String, Failure> {
-    let channel = client.connection(deadline).await.map_err(|error| interrupted(error.to_string()))?;
+/// Why a snapshot is not in its file.
+pub(super) enum ReceiveError {
+    Connect(CallError),
+    Stream(CallError),
+    Write(std::io::Error),
+    /// The stream ended without a checksum.
+    Cut {
+        bytes: u64,
+    },
+}
+
+impl ReceiveError {
+    /// In etcdctl's words. `name` is the file's.
+    fn text(&self, name: &str) -> String {
+        match self {
+            Self::Connect(error) => error.to_string(),
+            Self::Stream(error) => error.as_grpc(),
+            Self::Write(error) => format!("could not write snapshot: write {name}: {}", io_text::reason(error)),
+            Self::Cut { bytes } => format!("sha256 checksum not found [bytes: {bytes}]"),
+        }
+    }
+}
+
+/// Writes the stream into the file; answers the storage version that it begins with.
+pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Deadline) -> Result<String, ReceiveError> {
+    let channel = client.connection(deadline).await.map_err(ReceiveError::Connect)?;
     let request = client.request(pb::SnapshotRequest {}, deadline);
     let mut service = MaintenanceClient::new(channel).max_decoding_message_size(client.settings().receive_bytes_max);
     let parts = service.snapshot(request).await;
-    let mut failed = |status: tonic::Status| interrupted(client.judge(&status, deadline).as_grpc());
+    let mut failed = |status: tonic::Status| ReceiveError::Stream(client.judge(&status, deadline));
     let mut parts = parts.map_err(&mut failed)?.into_inner();
     let mut version = String::new();
     let mut length = 0;
@@ -125,12 +143,10 @@ pub(super) async fn receive(
         }
         length += part.blob.len() as u64;
         progress.tell_of(length, length + part.remaining_bytes);
-        file.write_all(&part.blob).map_err(|error| {
-            interrupted(format!("could not write snapshot: write {name}: {}", io_text::reason(&error)))
-        })?;
+        file.write_all(&part.blob).map_err(ReceiveError::Write)?;
     }
     if length % PAGE_BYTES != HASH_BYTES {
-        return Err(interrupted(format!("sha256 checksum not found [bytes: {length}]")));
+        return Err(ReceiveError::Cut { bytes: length });
     }
     Ok(version)
 }

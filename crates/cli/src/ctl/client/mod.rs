@@ -6,6 +6,7 @@
 mod call;
 mod connect;
 mod dial;
+mod metrics;
 mod session;
 mod srv;
 mod target;
@@ -24,6 +25,7 @@ use tonic::transport::Channel;
 pub(crate) use call::Call;
 pub(crate) use connect::{Route, connect};
 pub(crate) use dial::{Stream, dial_for_http1};
+pub(crate) use metrics::{metric, metrics_page};
 pub(crate) use quorate_dns::look_up;
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use srv::{Discovery, ignore_plain};
@@ -127,6 +129,11 @@ impl Client {
     /// The settings that the client was made with.
     pub(crate) fn settings(&self) -> &Arc<Settings> {
         &self.settings
+    }
+
+    /// The endpoint that calls go to, for a client of the settings' own endpoints.
+    pub(crate) fn endpoint(&self) -> &str {
+        &self.settings.endpoints[self.preferred]
     }
 
     /// Refuses a request that is larger than the settings allow.
@@ -305,11 +312,22 @@ impl Client {
     /// # Errors
     /// The error itself, or that of the login.
     pub(crate) async fn renew_token(&mut self, error: CallError) -> Result<(), CallError> {
+        let has_login = matches!(self.settings.identity, Identity::Login { .. });
+        if has_login && TOKEN_IS_STALE.contains(&error.message.as_str()) {
+            self.log_in_again().await
+        } else {
+            Err(error)
+        }
+    }
+
+    /// Gets a new token if there is a name to log in with.
+    ///
+    /// # Errors
+    /// That of the login.
+    pub(crate) async fn log_in_again(&mut self) -> Result<(), CallError> {
         match &Arc::clone(&self.settings).identity {
-            Identity::Login { name, password } if TOKEN_IS_STALE.contains(&error.message.as_str()) => {
-                self.log_in(name, password, self.command_deadline()).await
-            }
-            _ => Err(error),
+            Identity::Login { name, password } => self.log_in(name, password, self.command_deadline()).await,
+            Identity::Nobody | Identity::Token(_) => Ok(()),
         }
     }
 

@@ -1,0 +1,47 @@
+//! The page of metrics of a server.
+//!
+//! Not here: what a metric means. The invariant: the page is asked for over the same kind of connection as calls.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper::{Request, header};
+use hyper_util::rt::TokioIo;
+
+use super::connect::Route;
+use super::dial::dial_for_http1;
+use crate::ctl::settings::Settings;
+
+/// The largest page of metrics that is read.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+
+/// Fetches the page from an endpoint.
+///
+/// # Errors
+/// Why there is none, for the user.
+pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, patience: Duration) -> Result<String, String> {
+    tokio::time::timeout(patience, page(settings, endpoint)).await.map_err(|_| "i/o timeout".to_owned())?
+}
+
+/// The value of a metric without labels, as the page writes it.
+pub(crate) fn metric<'page>(page: &'page str, name: &str) -> Option<&'page str> {
+    page.lines().find_map(|line| line.strip_prefix(name)).map(str::trim).filter(|text| !text.is_empty())
+}
+
+async fn page(settings: &Settings, endpoint: &str) -> Result<String, String> {
+    let route = Route::read(&[endpoint.to_owned()], settings.tls.as_ref())?;
+    let target = route.targets.first().expect("one endpoint was read");
+    let tls = route.tls.as_ref().map(|tls| tls.for_http1());
+    let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| error.to_string())?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    // It ends when the answer has been read.
+    tokio::spawn(connection);
+    let request = Request::get("/metrics").header(header::HOST, &target.name).body(Empty::<Bytes>::new());
+    let request = request.map_err(|error| error.to_string())?;
+    let reply = sender.send_request(request).await.map_err(|error| error.to_string())?;
+    let body = Limited::new(reply.into_body(), PAGE_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| format!("reading {endpoint}/metrics: {error}"))?;
+    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+}

@@ -1,0 +1,248 @@
+package backup
+
+import (
+	"context"
+	"encoding/binary"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/bbolt"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/protobuf/encoding/protowire"
+
+	. "quorate/tests/harness"
+)
+
+func restoreMember(t *testing.T, tool, file string, s *Server, initial string) {
+	t.Helper()
+	succeed(t, folder(t), tool, append([]string{"snapshot", "restore", file}, memberFlags(s, initial)...)...)
+}
+
+func refusesOtherSeed(s *Server) { s.AwaitLog("refused a member that started from other data") }
+
+// The third folder differs from the other two in one thing that leaves the revision as it is.
+func TestMembersOfDifferentSeedsRefuseEachOther(t *testing.T) {
+	for name, change := range map[string]func(*clientv3.Client, context.Context) error{
+		"lease":      func(c *clientv3.Client, ctx context.Context) error { _, err := c.Grant(ctx, 500); return err },
+		"compaction": func(c *clientv3.Client, ctx context.Context) error { _, err := c.Compact(ctx, 3); return err },
+		"role":       func(c *clientv3.Client, ctx context.Context) error { _, err := c.RoleAdd(ctx, "r"); return err },
+	} {
+		for _, way := range []string{"import", "restore"} {
+			t.Run(name+" "+way, func(t *testing.T) {
+				t.Parallel()
+				old := Single(t, Programs(t).Server)
+				put(t, old, "k", "1")
+				put(t, old, "k", "2")
+				members, initial := newMembers(t)
+				fill := func(s *Server) {
+					if way == "import" {
+						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its seed is")
+					} else {
+						restoreMember(t, Programs(t).Utility, save(t, folder(t), "s.db", old), s, initial)
+					}
+				}
+				fill(members[0])
+				fill(members[1])
+				Must(t, change(client(t, old)))
+				fill(members[2])
+
+				for _, s := range members {
+					s.Start(initial, "new")
+				}
+				members[0].AwaitReady()
+				put(t, members[0], "k", "3")
+				refusesOtherSeed(members[0])
+				refusesOtherSeed(members[2])
+				if status, err := members[2].Status(); err == nil {
+					t.Errorf("the third member serves: %v", status)
+				}
+			})
+		}
+	}
+}
+
+// Two clusters with the same keys and revisions, and other values.
+func TestValuesAreInTheSeed(t *testing.T) {
+	t.Parallel()
+	members, initial := newMembers(t)
+	for _, s := range members[:2] {
+		old := Single(t, Programs(t).Server)
+		put(t, old, "k", s.Name)
+		startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Cut over at revision 2:")
+		s.Start(initial, "new")
+	}
+	refusesOtherSeed(members[0])
+}
+
+// One importer has history that was compacted before the other began.
+func TestImportsOfTheSameDataHaveOneSeed(t *testing.T) {
+	t.Parallel()
+	old := Single(t, Programs(t).Peer)
+	live(t, old, false)
+	members, initial := newMembers(t)
+	early := startImport(t, old.ClientURL, memberFlags(members[0], initial)...).following()
+	c, ctx := client(t, old)
+	_, err := c.Compact(ctx, 125, clientv3.WithCompactPhysical())
+	Must(t, err)
+	put(t, old, "/key/02", "later")
+	startImport(t, old.ClientURL, memberFlags(members[1], initial)...).following().cutOver()
+	early.cutOver()
+
+	for _, s := range members[:2] {
+		s.Start(initial, "new")
+	}
+	for _, s := range members[:2] {
+		s.AwaitReady()
+		same(t, s.Name, account(t, s), account(t, old))
+	}
+}
+
+// A member without data takes the seed with its first snapshot, and then refuses a member that it has taken before.
+func TestAnEmptyMemberTakesTheSeed(t *testing.T) {
+	t.Parallel()
+	old := Single(t, Programs(t).Server)
+	members, initial := newMembers(t)
+	for _, s := range members[:2] {
+		put(t, old, "k", s.Name)
+		restoreMember(t, Programs(t).Utility, save(t, folder(t), "s.db", old), s, initial)
+		s.Start(initial, "new")
+	}
+	refusesOtherSeed(members[0])
+
+	empty := members[2]
+	empty.Start(initial, "new")
+	empty.AwaitReady()
+	refusesOtherSeed(empty)
+	c, ctx := client(t, empty)
+	reply, err := c.Get(ctx, "k")
+	Must(t, err)
+	if len(reply.Kvs) != 1 {
+		t.Errorf("the cluster began without the restored key: %v", reply)
+	}
+}
+
+// Each release restores and runs a member, and one member changes the release in between.
+func TestSeedsOfTheLastReleaseMix(t *testing.T) {
+	t.Parallel()
+	earlier := os.Getenv("UPGRADE_FROM")
+	if earlier == "" {
+		t.Skip("UPGRADE_FROM names no earlier release")
+	}
+	earlierTool := filepath.Join(folder(t), "etcdutl")
+	Must(t, os.Symlink(earlier, earlierTool))
+	old := Single(t, Programs(t).Peer)
+	live(t, old, true)
+	file := save(t, folder(t), "s.db", old)
+	members, initial := newMembers(t)
+	for number, tool := range []string{earlierTool, Programs(t).Utility, Programs(t).Utility} {
+		restoreMember(t, tool, file, members[number], initial)
+	}
+	members[1].Install(earlier)
+
+	for _, s := range members {
+		s.Start(initial, "new")
+	}
+	for _, s := range members {
+		s.AwaitReady()
+		same(t, s.Name, account(t, s), account(t, old))
+	}
+}
+
+// etcd's HashKV counts the empty record that its `--bump-revision` leaves.
+func TestTheHashOfARaisedEtcdMoves(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	first := Single(t, programs.Peer)
+	put(t, first, "a", "1")
+	old := restored(t, programs.PeerUtility, programs.Peer, save(t, folder(t), "s.db", first), "--bump-revision", "1000", "--mark-compacted")
+	check := func() {
+		t.Helper()
+		moved := NewServer(t, programs.Server, "moved")
+		startImport(t, old.ClientURL, append(restoreFlags(moved), "--now")...).ends(0, "Cut over")
+		same(t, "the hashes after an import", hashOf(t, begun(moved)), hashOf(t, old))
+		again := restored(t, programs.Utility, programs.Server, save(t, folder(t), "again.db", moved))
+		same(t, "the hashes after a snapshot of the import", hashOf(t, again), hashOf(t, old))
+	}
+	check()
+
+	put(t, old, "b", "1")
+	c, ctx := client(t, old)
+	_, err := c.Compact(ctx, put(t, old, "b", "2"), clientv3.WithCompactPhysical())
+	Must(t, err)
+	put(t, old, "b", "3")
+	check()
+}
+
+func TestARestoredSpaceAlarmEnds(t *testing.T) {
+	t.Parallel()
+	for _, binary := range []string{Programs(t).Peer, Programs(t).Server} {
+		full := Single(t, binary, "--quota-backend-bytes=1000000")
+		c, ctx := client(t, full)
+		Eventually(t, ReadyLimit, "the alarm", func() error {
+			c.Put(ctx, "k", strings.Repeat("v", 100_000))
+			if list, err := c.AlarmList(ctx); err != nil || len(list.Alarms) == 0 {
+				return Wanted("%v, %v", list, err)
+			}
+			return nil
+		})
+		// A member with an alarm is not ready.
+		put(t, restored(t, Programs(t).Utility, Programs(t).Server, save(t, folder(t), "s.db", full)), "k", "small")
+	}
+}
+
+// checkpointLease writes a remaining time into the data file of a stopped etcd, which does so itself only after five minutes.
+func checkpointLease(t *testing.T, file string, id, remaining uint64) {
+	db, err := bbolt.Open(file, 0o600, nil)
+	Must(t, err)
+	defer db.Close()
+	Must(t, db.Update(func(tx *bbolt.Tx) error {
+		leases, key := tx.Bucket([]byte("lease")), binary.BigEndian.AppendUint64(nil, id)
+		lease := protowire.AppendTag(append([]byte{}, leases.Get(key)...), 3, protowire.VarintType)
+		return leases.Put(key, protowire.AppendVarint(lease, remaining))
+	}))
+}
+
+func TestALeaseKeepsItsCheckpointedTime(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	old := Single(t, programs.Peer)
+	grant(t, old, 7, 5_000)
+	grant(t, old, 8, 5_000)
+	stop(old)
+	checkpointLease(t, filepath.Join(old.DataDir, "member", "snap", "db"), 7, 200)
+	hasLeft := func(s *Server, id clientv3.LeaseID, about int64) {
+		t.Helper()
+		c, ctx := client(t, s)
+		lease, err := c.TimeToLive(ctx, id)
+		Must(t, err)
+		if slack := int64(toolLimit / time.Second); lease.GrantedTTL != 5_000 || lease.TTL < about-slack || lease.TTL > about+slack {
+			t.Errorf("%s: the lease %d has %d of %d s left, not about %d", s.Name, id, lease.TTL, lease.GrantedTTL, about)
+		}
+	}
+
+	imported := NewServer(t, programs.Server, "imported")
+	succeed(t, folder(t), programs.Utility, append([]string{"import", old.DataDir}, restoreFlags(imported)...)...)
+	followed := NewServer(t, programs.Server, "followed")
+	startImport(t, begun(old).ClientURL, append(restoreFlags(followed), "--now")...).ends(0, "Cut over")
+	file := save(t, folder(t), "s.db", old)
+	members, initial := newMembers(t)
+	for _, s := range members {
+		restoreMember(t, programs.Utility, file, s, initial)
+		s.Start(initial, "new")
+	}
+	members[0].AwaitReady()
+	for _, s := range []*Server{begun(imported), begun(followed), members[0]} {
+		hasLeft(s, 7, 200)
+		hasLeft(s, 8, 5_000)
+	}
+
+	// The folder still has the old time, and must not take a renewal back.
+	c, ctx := client(t, imported)
+	_, err := c.KeepAliveOnce(ctx, 7)
+	Must(t, err)
+	imported.Kill()
+	hasLeft(begun(imported), 7, 5_000)
+}
