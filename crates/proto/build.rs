@@ -49,7 +49,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut prost = prost_build::Config::new();
     prost.bytes(["."]);
     // Rare and large: every other command would carry its size along.
-    for operation in ["v2_change", "backup_order", "backup_mark"] {
+    for operation in ["v2_change", "backup_order", "backup_mark", "backup_trial", "backup_report"] {
         prost.boxed(format!(".quoratepb.Command.operation.{operation}"));
     }
     tonic_prost_build::configure()

@@ -117,6 +117,26 @@ groups:
             Find the keys that grow with the dashboard at `/dashboard` of a member. Delete what is not needed,
             compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
 
+      - alert: QuorateBackupUnsafe
+        expr: 'max by (job) (quorate_backup_problem{job=~"quorate.*"}) == 1'
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.job }}: the newest changes cannot be restored from the backup'
+          description: >-
+            `quorate ctl backup status` names the cause and the next step.
+
+      - alert: QuorateBackupWarning
+        expr: 'max by (job) (quorate_backup_warnings{job=~"quorate.*"}) > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: the backup has lost older moments, or a part of it fails'
+          description: >-
+            `quorate ctl backup status` shows the warnings. New changes are still backed up.
+
       - alert: QuorateBackupLate
         expr: 'max by (job) (quorate_backup_waiting_seconds{job=~"quorate.*"}) > 60'
         for: 5m

@@ -167,6 +167,27 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'quorate_backup_problem{job="quorate-bad",instance="a"}'
+        values: 1x5
+      - series: 'quorate_backup_warnings{job="quorate-bad",instance="a"}'
+        values: 2x5
+      - series: 'quorate_backup_problem{job="quorate-good",instance="a"}'
+        values: 1 0x4
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"QuorateBackup.*", alertstate="firing"}
+        eval_time: 1m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateBackupUnsafe", alertstate="firing",
+              severity="critical", job="quorate-bad"}
+            value: 1
+          - labels: >-
+              ALERTS{alertname="QuorateBackupWarning", alertstate="firing",
+              severity="warning", job="quorate-bad"}
+            value: 1
+
+  - interval: 1m
+    input_series:
       - series: 'quorate_backup_waiting_seconds{job="quorate-bad",instance="a"}'
         values: 70+60x10
       - series: 'quorate_backup_waiting_seconds{job="quorate-good",instance="a"}'

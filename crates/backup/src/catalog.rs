@@ -1,34 +1,28 @@
-//! Reads a list of objects: which orders there are, which stretches of history are whole, and which copy of the store leads to a moment.
+//! Coverage: from a list of objects to the stretches of history that can be restored.
 //!
-//! Reads no object. Invariant: a moment is offered only if a copy of the store and all of the log between them are there.
+//! The uploader, `status`, `list`, `verify`, `restore` and `prune` all go by [`Run::stretches`]. Invariant: a moment is offered
+//! only if a copy of the store and all of the log between them are there.
 
-use crate::depot::Listed;
-use crate::names::{BaseName, LogName, Name};
-use quorate_text::Moment;
+use crate::depot::{Depot, DepotError, Listed};
+use crate::manifest;
+use crate::names::{self, BaseName, LogName, Name, run_of};
+use quorate_proto::quoratepb::BackupManifest;
+use quorate_store::times::after;
 use std::collections::BTreeMap;
 
-/// The moment that is wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The newest one.
-    End,
-    /// When the store came to this revision.
-    Revision(i64),
-    /// The last moment that is not later than this time, s since 1970.
-    Time(i64),
-}
-
 /// The objects of one order.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
     /// Its folder.
     pub folder: String,
-    /// Ascending.
+    /// `None`: the order is of release 0.2.0, or its manifest is lost.
+    pub manifest: Option<BackupManifest>,
+    /// The copies that may be used, ascending.
     pub bases: Vec<BaseName>,
-    /// Ascending.
+    /// The parts of the log that may be used, ascending.
     pub logs: Vec<LogName>,
-    /// Lengths of its objects together.
-    pub bytes: u64,
+    /// Everything in its folder, by name.
+    pub objects: BTreeMap<String, Listed>,
 }
 
 /// A part of history of which every moment can be restored.
@@ -40,47 +34,41 @@ pub struct Stretch {
     pub last: u64,
     /// The revision there, or the newest one before that is known.
     pub revision: i64,
-    /// The time there.
-    pub unix_s: i64,
+    /// Whether it ends in entries whose revisions the names do not tell.
+    pub is_open: bool,
+    /// The time up to which it has every change, s since 1970.
+    pub until_s: i64,
+    /// The latest time that it passes. It differs if the clocks were set back.
+    pub latest_s: i64,
 }
 
-/// A moment, and the copy of the store from which it is restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    /// The order's folder.
-    pub folder: String,
-    /// The copy of the store, and its length.
-    pub base: Listed,
-    /// The moment.
-    pub target: Target,
-}
-
-impl Plan {
-    /// The same moment from the copy before, if the log leads on from there: it was made by another member, or at another time.
-    pub fn from_older_copy(&self, listed: &[Listed]) -> Option<Self> {
-        let (_, Name::Base(current)) = Name::read(&self.base.name)? else { return None };
-        let run = runs(listed).into_iter().find(|run| run.folder == self.folder)?;
-        let older = *run.bases.iter().rfind(|base| base.index < current.index)?;
-        let leads_on = run.behind(older.index).last().is_some_and(|log| log.last >= current.index);
-        let path = Name::Base(older).path(&run.folder);
-        let base = listed.iter().find(|object| object.name == path).filter(|_| leads_on)?.clone();
-        Some(Self { base, ..self.clone() })
+impl Stretch {
+    /// The first time that it covers, s since 1970.
+    pub fn since_s(&self) -> i64 {
+        after(self.from.unix_s)
     }
 }
 
-/// All orders, oldest first. Objects that are not ours are passed over.
-pub fn runs(listed: &[Listed]) -> Vec<Run> {
-    let mut runs: BTreeMap<&str, Run> = BTreeMap::new();
+/// All orders in a list, oldest first and without manifests. Objects that are not ours are passed over.
+pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
+    let mut runs: BTreeMap<String, Run> = BTreeMap::new();
     for object in listed {
-        let Some((folder, name)) = Name::read(&object.name) else { continue };
-        let run = runs.entry(folder).or_insert_with(|| Run { folder: folder.to_owned(), ..Run::default() });
-        run.bytes += object.bytes;
+        let Some((folder, _)) = object.name.split_once('/').filter(|(folder, _)| run_of(folder).is_some()) else {
+            continue;
+        };
+        let name = Name::read(&object.name).map(|(_, name)| name);
+        let run = runs.entry(folder.to_owned()).or_insert_with(|| Run { folder: folder.to_owned(), ..Run::default() });
         match name {
-            Name::Base(base) => run.bases.push(base),
-            Name::Log(log) => run.logs.push(log),
+            Some(Name::Base(base)) => run.bases.push(base),
+            Some(Name::Log(log)) => run.logs.push(log),
+            None => {}
         }
+        run.objects.insert(object.name.clone(), object);
     }
-    let mut runs: Vec<Run> = runs.into_values().collect();
+
+    let has_manifest = |run: &Run| run.objects.contains_key(&names::manifest(&run.folder));
+    let is_order = |run: &Run| !run.bases.is_empty() || !run.logs.is_empty() || has_manifest(run);
+    let mut runs: Vec<Run> = runs.into_values().filter(is_order).collect();
     for run in &mut runs {
         run.bases.sort_unstable();
         run.logs.sort_unstable();
@@ -88,10 +76,61 @@ pub fn runs(listed: &[Listed]) -> Vec<Run> {
     runs
 }
 
+/// All orders in a depot with their manifests, oldest first.
+pub fn survey(depot: &dyn Depot) -> Result<Vec<Run>, DepotError> {
+    let mut runs = runs(depot.list("")?);
+    for run in &mut runs {
+        run.manifest = manifest::read(depot, &run.folder)?;
+    }
+    Ok(runs)
+}
+
+/// The objects of one order, without its manifest.
+pub(crate) fn list(depot: &dyn Depot, folder: &str) -> Result<Run, DepotError> {
+    let found = runs(depot.list(folder)?).into_iter().find(|run| run.folder == folder);
+    Ok(found.unwrap_or_else(|| Run { folder: folder.to_owned(), ..Run::default() }))
+}
+
 impl Run {
+    /// The history that it belongs to. An order without a manifest stands alone.
+    pub fn lineage(&self) -> u64 {
+        self.manifest.as_ref().map_or_else(|| run_of(&self.folder).unwrap_or(0), |manifest| manifest.lineage)
+    }
+
+    /// The object with a name of this order.
+    pub fn object(&self, name: Name) -> &Listed {
+        &self.objects[&name.path(&self.folder)]
+    }
+
+    /// The objects that may be used: the copies, then the log.
+    pub fn names(&self) -> impl DoubleEndedIterator<Item = Name> + '_ {
+        self.bases.iter().copied().map(Name::Base).chain(self.logs.iter().copied().map(Name::Log))
+    }
+
+    /// The same order, in which only some objects may be used.
+    pub fn only(&self, may_be_used: impl Fn(&str) -> bool) -> Self {
+        let mut run = self.clone();
+        run.bases.retain(|&base| may_be_used(&Name::Base(base).path(&self.folder)));
+        run.logs.retain(|&log| may_be_used(&Name::Log(log).path(&self.folder)));
+        run
+    }
+
+    /// The same order without the objects that the members found damaged.
+    pub fn sound(&self) -> Self {
+        let damaged = self.manifest.as_ref().map_or(&[][..], |manifest| &manifest.damaged);
+        self.only(|path| !damaged.iter().any(|damaged| damaged == path))
+    }
+
+    /// The newest entry that is known to have been uploaded.
+    pub fn end(&self) -> u64 {
+        let sound = self.sound();
+        let named = sound.bases.iter().map(|base| base.index).chain(sound.logs.iter().map(|log| log.last));
+        named.chain(self.manifest.as_ref().map(|manifest| manifest.index)).max().unwrap_or(0)
+    }
+
     /// The log from behind an entry on, as far as it has no gap, in as few objects as it takes.
     pub fn behind(&self, index: u64) -> Vec<LogName> {
-        let (mut chain, mut next, mut position) = (Vec::new(), index + 1, 0);
+        let (mut chain, mut next, mut position) = (Vec::new(), index.saturating_add(1), 0);
         loop {
             let mut best: Option<LogName> = None;
             while let Some(log) = self.logs.get(position).filter(|log| log.first <= next) {
@@ -110,94 +149,78 @@ impl Run {
     pub fn stretches(&self) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
         for &from in &self.bases {
-            if stretches.last().is_some_and(|stretch| from.index <= stretch.last) {
-                continue;
+            if stretches.last().is_none_or(|stretch| stretch.last < from.index) {
+                stretches.push(self.stretch_from(from));
             }
-            let chain = self.behind(from.index);
-            let revision = chain.iter().map(|log| log.revision).max().unwrap_or(0).max(from.revision);
-            let (last, unix_s) = chain.last().map_or((from.index, from.unix_s), |log| (log.last, log.unix_s));
-            stretches.push(Stretch { from, last, revision, unix_s });
         }
         stretches
     }
 
-    /// The newest copy from which a moment can be reached, if the names say so; what is inside may be a little older.
-    fn base_for(&self, target: Target) -> Option<BaseName> {
-        let is_before = |base: &BaseName| match target {
-            Target::End => true,
-            Target::Revision(revision) => base.revision <= revision,
-            Target::Time(unix_s) => base.unix_s <= unix_s,
-        };
-        let stretch = self.stretches().into_iter().rfind(|stretch| is_before(&stretch.from))?;
-        self.bases.iter().rfind(|base| is_before(base) && base.index <= stretch.last).copied()
-    }
-}
+    fn stretch_from(&self, from: BaseName) -> Stretch {
+        let chain = self.behind(from.index);
+        let last = chain.last().map_or(from.index, |log| log.last);
 
-/// Chooses the copy that leads to a moment: of the newest order that has it, or of the one whose folder begins with `folder`.
-pub fn plan(listed: &[Listed], folder: &str, target: Target) -> Result<Plan, String> {
-    let runs = runs(listed);
-    let mut chosen = runs.iter().rev().filter(|run| run.folder.starts_with(folder) && !run.bases.is_empty());
-    let Some((run, base)) = chosen.find_map(|run| Some((run, run.base_for(target)?))) else {
-        let oldest = runs.iter().filter(|run| run.folder.starts_with(folder)).find_map(|run| run.bases.first());
-        return Err(match oldest {
-            None => "there is no whole copy of a store".to_owned(),
-            Some(oldest) => format!(
-                "the oldest moment that is kept is revision {} at {}",
-                oldest.revision,
-                Moment::of_unix_s(oldest.unix_s).to_seconds()
-            ),
-        });
-    };
-    let path = Name::Base(base).path(&run.folder);
-    let base = listed.iter().find(|object| object.name == path).cloned().expect("it was chosen from these");
-    Ok(Plan { folder: run.folder.clone(), base, target })
+        // An object without a revision was uploaded while later entries waited, so its time says nothing about them.
+        let dated = chain.iter().filter(|log| log.revision != 0).map(|log| (log.last, log.revision, log.unix_s));
+        let bases = self.bases.iter().filter(|base| (from.index..=last).contains(&base.index));
+        let points: Vec<_> = dated.chain(bases.map(|base| (base.index, base.revision, base.unix_s))).collect();
+        let &(index, revision, stamp_s) = points.iter().max().expect("its own copy is among them");
+
+        let is_vouched_for = |manifest: &&BackupManifest| manifest.index <= last;
+        let covered_s = self.manifest.as_ref().filter(is_vouched_for).map_or(0, |manifest| manifest.covered_unix_s);
+        let until_s = after(stamp_s).max(covered_s);
+        let latest_s = points.iter().map(|&(.., stamp_s)| after(stamp_s)).fold(until_s, i64::max);
+        Stretch { from, last, revision, is_open: index < last, until_s, latest_s }
+    }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    const FOLDER: &str = "2026-11-21T14-30-01.000-00000000000000ab";
+    pub(crate) const FOLDER: &str = "2026-11-21T14-30-01.000-00000000000000ab";
 
-    fn base(index: u64) -> Name {
+    pub(crate) fn base(index: u64) -> Name {
         Name::Base(BaseName { index, revision: index as i64, unix_s: index as i64 * 10 })
     }
 
-    fn log(first: u64, last: u64) -> Name {
+    pub(crate) fn log(first: u64, last: u64) -> Name {
         Name::Log(LogName { first, last, revision: last as i64, unix_s: last as i64 * 10 })
     }
 
-    fn listed(names: &[Name]) -> Vec<Listed> {
-        let mut listed: Vec<Listed> = names.iter().map(|name| Listed { name: name.path(FOLDER), bytes: 100 }).collect();
-        listed.push(Listed { name: "somebody's notes".to_owned(), bytes: 1 });
-        listed
+    pub(crate) fn run_in(folder: &str, names: &[Name]) -> Run {
+        let names = names.iter().map(|name| name.path(folder)).chain(["somebody's/notes".to_owned()]);
+        runs(names.map(|name| Listed { name, bytes: 100, version: String::new() }).collect()).remove(0)
+    }
+
+    fn spans(run: &Run) -> Vec<(u64, u64, i64)> {
+        run.stretches().iter().map(|stretch| (stretch.from.index, stretch.last, stretch.until_s)).collect()
     }
 
     #[test]
     fn a_moment_needs_a_copy_and_all_of_the_log_between() {
         // Overlapping parts, a gap from 31 to 39, and a copy behind it.
         let names = [base(10), log(11, 15), log(14, 20), log(11, 18), log(21, 30), log(40, 50), base(45), log(51, 60)];
-        let listed = listed(&names);
-        let runs = runs(&listed);
-        assert_eq!((runs.len(), runs[0].bytes), (1, 800));
-        let stretches: Vec<(u64, u64)> =
-            runs[0].stretches().iter().map(|stretch| (stretch.from.index, stretch.last)).collect();
-        assert_eq!(stretches, [(10, 30), (45, 60)]);
-        let chain = |index| runs[0].behind(index).iter().map(|log| (log.first, log.last)).collect::<Vec<_>>();
+        let run = run_in(FOLDER, &names);
+        assert_eq!(spans(&run), [(10, 30, 301), (45, 60, 601)]);
+        let chain = |index| run.behind(index).iter().map(|log| (log.first, log.last)).collect::<Vec<_>>();
         assert_eq!((chain(10), chain(45)), (vec![(11, 18), (14, 20), (21, 30)], vec![(40, 50), (51, 60)]));
-        let base_for = |target| plan(&listed, "", target).map(|plan| plan.base.name);
-        let (early, late) = (Ok(base(10).path(FOLDER)), Ok(base(45).path(FOLDER)));
-        assert_eq!(
-            [Target::End, Target::Revision(45), Target::Time(450)].map(base_for),
-            [(); 3].map(|()| late.clone())
-        );
-        assert_eq!([Target::Revision(44), Target::Time(449)].map(base_for), [(); 2].map(|()| early.clone()));
-        // The log does not lead from the first copy to the second one.
-        let late = plan(&listed, "", Target::End).expect("there is one");
-        assert_eq!(late.from_older_copy(&listed), None);
-        let mended = [&listed[..], &[Listed { name: log(31, 39).path(FOLDER), bytes: 1 }]].concat();
-        assert_eq!(late.from_older_copy(&mended).map(|plan| plan.base.name), early.ok());
-        assert!(base_for(Target::Time(99)).is_err_and(|reason| reason.contains("revision 10")));
-        assert!(plan(&listed[1..2], "", Target::End).is_err_and(|reason| reason.contains("no whole copy")));
+    }
+
+    #[test]
+    fn a_late_upload_of_old_entries_covers_no_time() {
+        let late = Name::Log(LogName { first: 21, last: 30, revision: 0, unix_s: 9_000 });
+        let stretches = run_in(FOLDER, &[base(10), log(11, 20), late]).stretches();
+        assert!(matches!(stretches[..], [Stretch { last: 30, revision: 20, is_open: true, until_s: 201, .. }]));
+    }
+
+    #[test]
+    fn the_manifest_tells_of_idle_time_and_of_what_is_lost() {
+        let mut run = run_in(FOLDER, &[base(10), log(11, 20), log(21, 30)]);
+        run.manifest = Some(BackupManifest { index: 30, covered_unix_s: 5_000, ..BackupManifest::default() });
+        assert_eq!(spans(&run), [(10, 30, 5_000)]);
+
+        run.manifest.as_mut().unwrap().damaged.push(log(21, 30).path(FOLDER));
+        assert_eq!((spans(&run.sound()), run.end()), (vec![(10, 20, 201)], 30));
     }
 }

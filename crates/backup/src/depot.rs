@@ -7,6 +7,9 @@ use bytes::Bytes;
 use std::ops::Range;
 use thiserror::Error;
 
+/// The length of an object that is read without a listing, at most.
+pub const SMALL_BYTES_MAX: u64 = 1 << 20;
+
 /// Why a call to the depot failed, in words for users. The next attempt may succeed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
@@ -19,6 +22,8 @@ pub struct Listed {
     pub name: String,
     /// Its length.
     pub bytes: u64,
+    /// Changes when the object is written again, as far as the storage tells.
+    pub version: String,
 }
 
 /// A part of an object.
@@ -38,7 +43,10 @@ pub trait Depot: Send + Sync {
     /// Begins an object that is too large for memory. It appears with [`Upload::finish`], and never if it is dropped before.
     fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, DepotError>;
 
-    /// The objects below a folder (empty: all), in the order of their names.
+    /// Reads a whole object of at most [`SMALL_BYTES_MAX`]; `None`: it is not there.
+    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError>;
+
+    /// The objects below a folder (empty: all), in the order of their names. Files that a killed writer left are among them.
     fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError>;
 
     /// Reads parts, in order. The following ones may be fetched while one is used.

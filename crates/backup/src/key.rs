@@ -8,6 +8,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 
 /// Separates this use of a secret from all others.
 const CONTEXT: &str = "quorate backup, key of all pieces, version 1";
+const ID_CONTEXT: &str = "quorate backup, id of a key, version 1";
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
 /// Length of what draws a piece's key.
@@ -27,6 +28,12 @@ impl Key {
             return Err(format!("the key has {} characters; it needs {SECRET_BYTES_MIN}, at random", secret.len()));
         }
         Ok(Self(blake3::derive_key(CONTEXT, secret)))
+    }
+
+    /// Names the key without revealing it; never 0.
+    pub fn id(&self) -> u64 {
+        let derived = blake3::derive_key(ID_CONTEXT, &self.0);
+        u64::from_le_bytes(*derived.first_chunk().expect("it has thirty-two bytes")).max(1)
     }
 
     pub(crate) fn draw_salt(random: &mut StdRng) -> [u8; SALT_BYTES] {
@@ -52,6 +59,16 @@ impl Key {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         self.of_piece(salt).open_in_place(nonce, Aad::from(head), sealed).ok().map(|body| &*body)
     }
+}
+
+/// The id of a key; 0: there is none.
+pub fn id_of(key: Option<&Key>) -> u64 {
+    key.map_or(0, Key::id)
+}
+
+/// An id as people read it.
+pub fn describe(key_id: u64) -> String {
+    if key_id == 0 { "no key".to_owned() } else { format!("key {key_id:016x}") }
 }
 
 /// The proof of a piece that is not encrypted.

@@ -5,12 +5,18 @@
 
 pub mod base;
 pub mod catalog;
+pub mod choice;
 pub mod depot;
+pub mod health;
 pub mod key;
+pub mod manifest;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory_depot;
 pub mod names;
+pub mod object;
 pub mod piece;
+mod replay;
 pub mod restore;
 pub mod retention;
 pub mod ship;
+pub mod trial;

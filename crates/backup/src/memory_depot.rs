@@ -69,10 +69,20 @@ impl Depot for MemoryDepot {
         Ok(Box::new(MemoryUpload { depot: self, name: name.to_owned(), bytes: Vec::new() }))
     }
 
+    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError> {
+        Ok(self.contents(name))
+    }
+
     fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError> {
         let state = self.state();
         let listed = state.objects.iter().filter(|(name, _)| name.starts_with(folder));
-        Ok(listed.map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 }).collect())
+        Ok(listed
+            .map(|(name, bytes)| Listed {
+                name: name.clone(),
+                bytes: bytes.len() as u64,
+                version: blake3::hash(bytes).to_string(),
+            })
+            .collect())
     }
 
     fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a> {

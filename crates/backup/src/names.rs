@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one order: when it was given, and its run
+//!     manifest                                           whose order it is, and how far it goes
 //!     base/INDEX-REVISION-TIME                           a copy of the store behind an entry
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
 //! ```
 //!
-//! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, and not before the newest change
-//! inside.
+//! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken after
+//! the newest change inside.
 
 use quorate_proto::quoratepb::BackupOrder;
 use quorate_text::Moment;
@@ -52,6 +53,16 @@ pub enum Name {
 /// The folder of an order.
 pub fn folder(order: &BackupOrder) -> String {
     format!("{}-{:016x}", Moment::of_unix_s(order.unix_s).for_file_name(), order.run)
+}
+
+/// The lineage of an order. One of release 0.2.0 begins its own.
+pub fn lineage(order: &BackupOrder) -> u64 {
+    if order.lineage == 0 { order.run } else { order.lineage }
+}
+
+/// The name of an order's manifest.
+pub fn manifest(folder: &str) -> String {
+    format!("{folder}/manifest")
 }
 
 /// The run in a folder's name; `None`: it is none of an order.

@@ -3,7 +3,7 @@
 //! Does not own what bodies hold. Format: docs/formats-backup.md. Invariants: a piece says itself what it is, so that objects can be
 //! joined; whatever bytes are read, nothing panics and no memory is taken that a head only claims.
 
-use crate::key::{Key, TAG_BYTES, checksum};
+use crate::key::{Key, TAG_BYTES, checksum, id_of};
 use bytes::{Bytes, BytesMut};
 use flate2::Compression;
 use flate2::read::{DeflateDecoder, DeflateEncoder};
@@ -42,6 +42,14 @@ pub enum PieceError {
     /// The key is another one, or the bytes were changed.
     #[error("the key does not fit, or it is damaged")]
     WrongKey,
+    /// The piece names another key than the given one.
+    #[error("the key does not fit: it needs key {needed:016x}, and the file holds key {given:016x}")]
+    OtherKey {
+        /// The piece's.
+        needed: u64,
+        /// The reader's.
+        given: u64,
+    },
 }
 
 /// Makes pieces: compresses them, and encrypts them if there is a key.
@@ -53,7 +61,7 @@ pub struct Press {
 }
 
 impl Press {
-    /// Makes a piece. Length and salt of its head are filled in.
+    /// Makes a piece. Length, salt and key id of its head are filled in.
     pub fn make(&mut self, mut head: BackupPiece, raw: &[u8]) -> Bytes {
         let mut body = Vec::new();
         let deflated = DeflateEncoder::new(raw, Compression::fast()).read_to_end(&mut body);
@@ -61,7 +69,7 @@ impl Press {
         if body.len() >= raw.len() {
             body = raw.to_vec();
         }
-        head.raw_bytes = raw.len() as u64;
+        (head.raw_bytes, head.key_id) = (raw.len() as u64, id_of(self.key.as_ref()));
         let salt = self.key.is_some().then(|| Key::draw_salt(&mut self.random));
         head.salt = salt.map_or_else(Bytes::new, |salt| Bytes::copy_from_slice(&salt));
         let mut piece = Vec::with_capacity(FRAME_BYTES + HEAD_BYTES_MAX + body.len() + TAG_BYTES);
@@ -132,6 +140,9 @@ impl Pieces {
             body
         } else {
             let key = self.key.as_ref().ok_or(PieceError::NoKey)?;
+            if told.key_id != 0 && told.key_id != key.id() {
+                return Err(PieceError::OtherKey { needed: told.key_id, given: key.id() });
+            }
             key.open(&told.salt, head, sealed).ok_or(PieceError::WrongKey)?
         };
         let raw = inflated(body, told.raw_bytes)?;
@@ -231,7 +242,8 @@ mod tests {
         assert_eq!(read(None, &sealed), Err(PieceError::NoKey));
         let open = press(None).make(BackupPiece::default(), b"forged");
         assert_eq!(read(Some(SECRET), &open), Err(PieceError::NotEncrypted));
-        assert_eq!(read(Some(b"another key with thirty-two letters"), &sealed), Err(PieceError::WrongKey));
+        let other = read(Some(b"another key with thirty-two letters"), &sealed);
+        assert!(matches!(other, Err(PieceError::OtherKey { needed, .. }) if needed == Key::of(SECRET).unwrap().id()));
         assert!(Key::of(b"short").is_err());
     }
 

@@ -1,31 +1,28 @@
-//! From objects back to a store, as it was at one moment.
+//! From objects back to a store, as it was at one moment: the copy, then the log behind it.
 //!
-//! Owns the order: the copy, the log behind it, and where to stop. Invariants: entries are applied as the members applied them, and
-//! wherever an uploader noted its store's digest, this one has the same; of what was written after the wanted moment nothing is
-//! there.
+//! [`crate::choice`] says which objects, and `replay` where to stop. Invariant: a restore reaches the planned moment, or fails.
 
-use crate::base::{ReadError, Reading};
-use crate::catalog::{Plan, Target, runs};
-use crate::depot::{Depot, Listed, Part};
+use crate::base::Reading;
+use crate::catalog::{self, Run};
+use crate::choice::{Plan, Target};
+use crate::depot::{Depot, DepotError, Listed};
 use crate::key::Key;
-use crate::names::{Name, run_of};
-use crate::piece::{PieceError, Pieces, kind_of, take_message};
+use crate::names::Name;
+use crate::object::{ObjectReader, parts};
+use crate::piece::PieceError;
+use crate::replay::{Replay, Stop};
 use bytes::Bytes;
-use prost::Message;
-use quorate_node::replay;
-use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupPiece, Checkpoint, CommandBatch, LogEntry};
+use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint};
 use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
+use quorate_store::revision::Revision;
 use quorate_store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
-use quorate_store::times::newest_at;
-use std::collections::VecDeque;
 use std::sync::Arc;
+use thiserror::Error;
 
-/// Read at once of an object, bytes.
-const PART_BYTES: u64 = 8 << 20;
+pub use crate::replay::Reached;
+
 /// Changes after which the store is tidied and written down, bytes.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 /// Bytes that one step of compaction works on.
@@ -33,44 +30,71 @@ const MAINTAIN_BYTES: usize = 8 << 20;
 /// Attempts without any progress: while a backup goes on, small objects are joined and removed.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// The moment that a store was brought to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reached {
-    /// The last entry that was applied, maybe in part.
-    pub index: u64,
-    /// The newest revision.
-    pub revision: i64,
-    /// Digests that were compared.
-    pub compared: u64,
-    /// Those of them that differed.
-    pub differing: u64,
-}
-
 /// Is told how many bytes of objects are read so far.
 pub type Progress<'a> = dyn FnMut(u64) + 'a;
 
-fn parts(object: &Listed) -> impl Iterator<Item = Part> + '_ {
-    let starts = (0..object.bytes).step_by(PART_BYTES as usize);
-    starts.map(|start| Part { name: object.name.clone(), range: start..object.bytes.min(start + PART_BYTES) })
+/// Why a backup cannot be read.
+#[derive(Debug, Error)]
+pub enum ReadError {
+    /// The place does not give it.
+    #[error(transparent)]
+    Depot(#[from] DepotError),
+    /// An object is not as it was written, or needs another key.
+    #[error("{name}: {reason}")]
+    Object {
+        /// Its whole name.
+        name: String,
+        /// What is wrong.
+        reason: PieceError,
+    },
+    /// The records do not make a store, or the disk failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The log did not make the store again that the members had.
+    #[error("what was restored differs from what the member had that uploaded revision {0}")]
+    Differs(i64),
+    /// The log ends, or has a gap, before the wanted moment.
+    #[error("the backup leads only to revision {0}: what follows is not there, or a part of it is missing")]
+    TooShort(i64),
 }
 
 /// A backup that is read.
 pub struct Source<'a> {
     depot: &'a dyn Depot,
     key: Option<Key>,
-    plan: Plan,
+    plan: &'a Plan,
     accepts_differences: bool,
 }
 
 impl<'a> Source<'a> {
     /// What a plan names.
-    pub fn new(depot: &'a dyn Depot, key: Option<Key>, plan: Plan) -> Self {
+    pub fn new(depot: &'a dyn Depot, key: Option<Key>, plan: &'a Plan) -> Self {
         Self { depot, key, plan, accepts_differences: false }
     }
 
     /// Goes on where the restored store is another one than the uploader had. That member may have been the wrong one.
     pub fn accepting_differences(self, accepts_differences: bool) -> Self {
         Self { accepts_differences, ..self }
+    }
+
+    /// The copy that it begins with.
+    pub fn base(&self) -> &Listed {
+        self.plan.run.object(Name::Base(self.plan.base))
+    }
+
+    /// The object without which another plan might succeed.
+    pub fn culprit(&self, error: &ReadError) -> Option<String> {
+        match error {
+            ReadError::Object { name, reason: PieceError::Damaged(_) } => Some(name.clone()),
+            // Where the manifest names the reader's key, another error about keys means damage, too.
+            ReadError::Object { name, .. } if self.has_right_key() => Some(name.clone()),
+            ReadError::Differs(_) => Some(self.base().name.clone()),
+            _ => None,
+        }
+    }
+
+    fn has_right_key(&self) -> bool {
+        self.plan.run.manifest.as_ref().is_some_and(|manifest| manifest.key_id == crate::key::id_of(self.key.as_ref()))
     }
 
     /// Makes a store of it, in the empty folder `home`.
@@ -91,96 +115,104 @@ impl<'a> Source<'a> {
 
     /// Puts the copy's records into `seed`; answers what else the store had.
     pub fn seed(&self, seed: &mut StoreSeed, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
-        let mut pieces = Pieces::new(self.key.clone());
         let mut reading = Reading::default();
-        let mut done = 0;
-        for part in self.depot.read(parts(&self.plan.base).collect()) {
-            let part = part?;
-            pieces.add(&part);
-            while let Some((head, body)) = pieces.next_piece()? {
-                self.ensure_of_order(&head)?;
-                reading.take(&head, body, seed)?;
+        self.read(&[self.base()], &mut 0, progress, |head, body| {
+            for BackupRecord { main, sub, deletion, key_value } in reading.take(head, body)? {
+                seed.append(Revision { main, sub }, deletion, &key_value)?;
             }
-            done += part.len() as u64;
-            progress(done);
-        }
-        reading.finish()
-    }
-
-    fn ensure_of_order(&self, head: &BackupPiece) -> Result<(), PieceError> {
-        let is_of_order = run_of(&self.plan.folder) == Some(head.run);
-        if is_of_order { Ok(()) } else { Err(PieceError::Damaged("it lies in the folder of another order")) }
+            Ok(())
+        })?;
+        reading.finish().map_err(|reason| ReadError::Object { name: self.base().name.clone(), reason })
     }
 
     /// Applies the log behind the copy, up to the wanted moment. `progress` is told the bytes since the copy.
     pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<Reached, ReadError> {
-        let mut replay = Replay {
-            target: self.plan.target,
-            in_time_index: 0,
-            waiting: VecDeque::new(),
-            reached: Reached::default(),
-            accepts_differences: self.accepts_differences,
-        };
-        let (mut done, mut attempts, mut applied) = (0, 0, 0);
-        while !replay.is_reached(store) {
-            match self.replay_listed(store, &mut replay, &mut done, progress) {
-                Ok(()) => break,
-                Err(error) => {
-                    let is_stuck = std::mem::replace(&mut applied, replay.position(store)) == replay.position(store);
-                    attempts = if is_stuck { attempts + 1 } else { 0 };
-                    if !matches!(error, ReadError::Depot(_)) || attempts >= ATTEMPTS_MAX {
-                        return Err(error);
+        let mut replay = Replay::new(self.plan, self.accepts_differences);
+        let (mut run, mut done, mut attempts) = (self.plan.run.clone(), 0, 0);
+        let is_reached = loop {
+            let before = replay.position(store);
+            match self.replay_listed(&run, store, &mut replay, &mut done, progress) {
+                Err(ReadError::Depot(error)) => {
+                    attempts = if replay.position(store) == before { attempts + 1 } else { 0 };
+                    if attempts >= ATTEMPTS_MAX {
+                        return Err(error.into());
                     }
+                    run = self.list_again()?;
                 }
+                outcome => break outcome?,
             }
+        };
+
+        let revision = store.reader().revision();
+        let is_short = matches!(self.plan.target, Target::Revision(wanted) if revision < wanted);
+        if is_short || !is_reached && replay.position(store) < self.plan.stretch.last {
+            return Err(ReadError::TooShort(revision));
         }
         tidy(store)?;
-        let stats = store.reader().stats();
-        if let Target::Revision(wanted) = self.plan.target
-            && stats.revision < wanted
-        {
-            return Err(ReadError::TooShort(stats.revision));
-        }
-        Ok(Reached { index: stats.applied_index, revision: stats.revision, ..replay.reached })
+        Ok(replay.finish(store))
     }
 
+    /// The order as it is now, without the objects that the plan leaves out.
+    fn list_again(&self) -> Result<Run, DepotError> {
+        let planned = &self.plan.run;
+        let usable: std::collections::BTreeSet<String> =
+            planned.names().map(|name| name.path(&planned.folder)).collect();
+        let listed = catalog::list(self.depot, &planned.folder)?;
+        Ok(listed.only(|path| usable.contains(path) || !planned.objects.contains_key(path)))
+    }
+
+    /// Returns whether it stopped at the wanted moment, and not for want of entries.
     fn replay_listed(
         &self,
+        run: &Run,
         store: &mut Store,
         replay: &mut Replay,
         done: &mut u64,
         progress: &mut Progress<'_>,
-    ) -> Result<(), ReadError> {
-        let listed = self.depot.list(&self.plan.folder)?;
-        let runs = runs(&listed);
-        let Some(run) = runs.iter().find(|run| run.folder == self.plan.folder) else { return Ok(()) };
+    ) -> Result<bool, ReadError> {
         let logs = run.behind(replay.position(store));
-        if let Target::Time(unix_s) = replay.target
-            && let Some(position) = newest_at(logs.iter().map(|log| log.unix_s), unix_s)
-        {
-            replay.in_time_index = logs[position].last;
-        }
+        replay.look_ahead(&logs);
 
-        let chain: Vec<String> = logs.into_iter().map(|log| Name::Log(log).path(&run.folder)).collect();
-        let objects = chain.iter().filter_map(|name| listed.iter().find(|object| object.name == *name));
-        let parts: Vec<Part> = objects.flat_map(parts).collect();
-        let mut pieces = Pieces::new(self.key.clone());
-        for part in self.depot.read(parts) {
-            let part = part?;
-            pieces.add(&part);
-            while let Some((head, body)) = pieces.next_piece()? {
-                self.ensure_of_order(&head)?;
-                if !replay.take(&head, body, store)? {
-                    return Ok(());
-                }
-            }
+        let objects: Vec<&Listed> = logs.into_iter().map(|log| run.object(Name::Log(log))).collect();
+        self.read(&objects, done, progress, |head, body| {
+            replay.take(head, body, store)?;
             if store.bytes_since_checkpoint() > CHECKPOINT_BYTES {
                 tidy(store)?;
             }
-            *done += part.len() as u64;
-            progress(*done);
+            Ok(())
+        })
+    }
+
+    /// Gives the pieces of objects to `take`. Returns whether that has reached its moment.
+    fn read(
+        &self,
+        objects: &[&Listed],
+        done: &mut u64,
+        progress: &mut Progress<'_>,
+        mut take: impl FnMut(&BackupPiece, Bytes) -> Result<(), Stop>,
+    ) -> Result<bool, ReadError> {
+        let mut fetched = self.depot.read(objects.iter().flat_map(|object| parts(object)).collect());
+        for object in objects {
+            let damaged = |reason| ReadError::Object { name: object.name.clone(), reason };
+            let mut reader = ObjectReader::new(&object.name, self.key.clone());
+            for part in fetched.by_ref().take(parts(object).count()) {
+                let part = part?;
+                reader.add(&part);
+                while let Some((head, body)) = reader.next_piece().map_err(damaged)? {
+                    match take(&head, body) {
+                        Ok(()) => {}
+                        Err(Stop::Reached) => return Ok(true),
+                        Err(Stop::Piece(reason)) => return Err(damaged(reason)),
+                        Err(Stop::Disk(error)) => return Err(error.into()),
+                        Err(Stop::Differs(revision)) => return Err(ReadError::Differs(revision)),
+                    }
+                }
+                *done += part.len() as u64;
+                progress(*done);
+            }
+            reader.finish().map_err(damaged)?;
         }
-        Ok(())
+        Ok(false)
     }
 }
 
@@ -189,118 +221,4 @@ fn tidy(store: &mut Store) -> Result<(), DiskError> {
     while store.maintain(MAINTAIN_BYTES)? {}
     store.give_back(usize::MAX);
     store.checkpoint().map(drop)
-}
-
-/// Where the applying stands.
-struct Replay {
-    target: Target,
-    /// Entries up to here were written in time, even if clocks that were ahead gave them a later one.
-    in_time_index: u64,
-    /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
-    waiting: VecDeque<LogEntry>,
-    reached: Reached,
-    accepts_differences: bool,
-}
-
-impl Replay {
-    fn is_reached(&self, store: &Store) -> bool {
-        matches!(self.target, Target::Revision(wanted) if store.reader().revision() >= wanted)
-    }
-
-    /// The last entry that was taken.
-    fn position(&self, store: &Store) -> u64 {
-        self.waiting.back().map_or_else(|| store.reader().applied_index(), |entry| entry.index)
-    }
-
-    /// Takes a piece of the log; `false`: the moment is reached.
-    fn take(&mut self, head: &BackupPiece, mut body: Bytes, store: &mut Store) -> Result<bool, ReadError> {
-        if kind_of(head)? != Kind::Log {
-            return Err(PieceError::Damaged("a part of the log holds something else").into());
-        }
-        let is_in_time = match self.target {
-            Target::Time(unix_s) => head.unix_s <= unix_s || head.last <= self.in_time_index,
-            Target::End | Target::Revision(_) => true,
-        };
-        while !body.is_empty() {
-            let entry: LogEntry = take_message(&mut body)?;
-            if entry.index <= self.position(store) {
-                // Parts overlap.
-                continue;
-            }
-            if is_in_time {
-                self.apply_waiting(store)?;
-                if !self.apply(entry, store)? {
-                    return Ok(false);
-                }
-                continue;
-            }
-            let marked = noted_time(&entry);
-            self.waiting.push_back(entry);
-            match (marked, self.target) {
-                (Some(marked), Target::Time(wanted)) if marked > wanted => return Ok(false),
-                (Some(_), _) => self.apply_waiting(store)?,
-                (None, _) => {}
-            }
-        }
-        let stats = store.reader().stats();
-        if head.digest != 0 && stats.applied_index == head.last {
-            let differs = (stats.digest, stats.revision) != (head.digest, head.revision);
-            if differs && !self.accepts_differences {
-                return Err(ReadError::Differs(head.revision));
-            }
-            self.reached.compared += 1;
-            self.reached.differing += u64::from(differs);
-        }
-        Ok(true)
-    }
-
-    fn apply_waiting(&mut self, store: &mut Store) -> Result<(), ReadError> {
-        while let Some(entry) = self.waiting.pop_front() {
-            replay::apply(store, entry)?;
-        }
-        Ok(())
-    }
-
-    /// Applies an entry; `false`: only a part of it, since it leads beyond the wanted revision.
-    fn apply(&self, entry: LogEntry, store: &mut Store) -> Result<bool, ReadError> {
-        let Target::Revision(wanted) = self.target else {
-            replay::apply(store, entry)?;
-            return Ok(true);
-        };
-        let is_batch = entry.entry_type == 0 && !entry.data.is_empty();
-        let commands = if is_batch { commands_of(&entry)? } else { Vec::new() };
-        // A command makes one revision at the most.
-        if store.reader().revision() + (commands.len() as i64) < wanted || commands.is_empty() {
-            replay::apply(store, entry)?;
-            return Ok(true);
-        }
-        let mut left = &commands[..];
-        while !left.is_empty() {
-            let missing = usize::try_from(wanted - store.reader().revision()).unwrap_or(0);
-            if missing == 0 {
-                return Ok(false);
-            }
-            let (next, rest) = left.split_at(missing.min(left.len()));
-            let batch = CommandBatch { commands: next.to_vec() }.encode_to_vec();
-            store.apply_commands(entry.index, entry.term, batch.into(), &|_| false)?;
-            left = rest;
-        }
-        Ok(store.reader().revision() < wanted)
-    }
-}
-
-fn commands_of(entry: &LogEntry) -> Result<Vec<quorate_proto::quoratepb::Command>, PieceError> {
-    let batch = CommandBatch::decode(entry.data.clone());
-    batch.map(|batch| batch.commands).map_err(|_| PieceError::Damaged("an entry of the log holds no commands"))
-}
-
-/// The time that the leader noted in an entry, if it did.
-fn noted_time(entry: &LogEntry) -> Option<i64> {
-    if entry.entry_type != 0 {
-        return None;
-    }
-    commands_of(entry).ok()?.iter().rev().find_map(|command| match &command.operation {
-        Some(Operation::TimeMark(mark)) => Some(mark.unix_s),
-        _ => None,
-    })
 }

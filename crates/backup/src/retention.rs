@@ -1,10 +1,13 @@
 //! What of a backup may go.
 //!
-//! Removes nothing itself. Invariant: every moment that is to be kept can still be restored from what is left.
+//! Invariants: every moment that is to be kept can still be restored from what is left. Members remove only objects of their own
+//! lineage.
 
-use crate::catalog::Run;
-use crate::names::{BaseName, LogName, Name};
-use quorate_proto::quoratepb::BackupRetention;
+use crate::catalog::{Run, survey};
+use crate::depot::{Depot, DepotError};
+use crate::manifest::SILENCE_S_MAX;
+use crate::names::{self, BaseName, LogName, Name};
+use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_S: i64 = 3600;
@@ -13,9 +16,47 @@ const DAY_S: i64 = 24 * HOUR_S;
 /// Every revision of a week, each hour of a month, and each day of a year.
 pub const DEFAULT: BackupRetention = BackupRetention { all_s: 7 * DAY_S, hourly_s: 30 * DAY_S, daily_s: 365 * DAY_S };
 
+/// What a member's pruning came to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pruned {
+    /// How many objects it removed.
+    pub objects: usize,
+    /// The keys of the lineage's orders that stay, oldest first.
+    pub key_ids: Vec<u64>,
+    /// Why some objects are still there.
+    pub failure: Option<DepotError>,
+}
+
+/// Removes what need not be kept of a running order, and of the earlier orders of its lineage. `now_s` is `None` while the clocks are
+/// in doubt: then nothing is old.
+pub fn prune(depot: &dyn Depot, order: &BackupOrder, now_s: Option<i64>) -> Result<Pruned, DepotError> {
+    let (retention, folder) = (order.retention.unwrap_or(DEFAULT), names::folder(order));
+    let mut pruned = Pruned::default();
+    for run in survey(depot)?.iter().filter(|run| run.lineage() == names::lineage(order)) {
+        let now_s = now_s.filter(|&now_s| run.folder == folder || has_ended_before(run, order, now_s));
+        let gone = now_s.map(|now_s| superfluous(run, run.folder == folder, &retention, now_s)).unwrap_or_default();
+        let key_id = run.manifest.as_ref().map_or(0, |manifest| manifest.key_id);
+        if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {
+            pruned.key_ids.push(key_id);
+        }
+        match depot.remove(&gone) {
+            Ok(()) => pruned.objects += gone.len(),
+            Err(error) => pruned.failure = Some(error),
+        }
+    }
+    Ok(pruned)
+}
+
+/// Whether another order of the lineage is over. One that goes on belongs to a cluster whose data folder was copied.
+fn has_ended_before(run: &Run, order: &BackupOrder, now_s: i64) -> bool {
+    let is_silent = |covered_s| covered_s <= order.unix_s && now_s > order.unix_s + 2 * SILENCE_S_MAX;
+    run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))
+}
+
 /// The objects of an order that nothing needs which is to be kept at `now_s`. Of an order that is still carried out the newest moment
 /// stays, however old it is: nothing has changed since.
-pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
+pub fn superfluous(whole: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
+    let run = &whole.sound();
     let BackupRetention { all_s, hourly_s, daily_s } = *retention;
     let all_since = now_s.saturating_sub(all_s);
     let mut bases: BTreeSet<BaseName> = BTreeSet::new();
@@ -23,10 +64,12 @@ pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now
     // All since then, and the copy that the first moment needs.
     let first = run.bases.iter().rfind(|base| base.unix_s <= all_since).or(run.bases.first());
     let from = first.map_or(0, |base| base.index);
-    let mut times = run.bases.iter().map(|base| base.unix_s).chain(run.logs.iter().map(|log| log.unix_s));
-    if is_running || times.any(|unix_s| unix_s > all_since) {
-        bases.extend(run.bases.iter().filter(|base| base.index >= from));
-        logs.extend(run.logs.iter().filter(|log| log.last > from));
+    let times = whole.bases.iter().map(|base| base.unix_s).chain(whole.logs.iter().map(|log| log.unix_s));
+    // The last moment of an idle cluster lasts for as long as its order ran.
+    let idle_until = whole.manifest.as_ref().map(|manifest| manifest.covered_unix_s);
+    if is_running || times.chain(idle_until).any(|unix_s| unix_s > all_since) {
+        bases.extend(whole.bases.iter().filter(|base| base.index >= from || base.unix_s > all_since));
+        logs.extend(whole.logs.iter().filter(|log| log.last > from));
     }
     for (period_s, since) in [(HOUR_S, now_s.saturating_sub(hourly_s)), (DAY_S, now_s.saturating_sub(daily_s))] {
         for (base, chain) in last_moments(run, period_s, since, all_since) {
@@ -34,9 +77,25 @@ pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now
             logs.extend(chain);
         }
     }
-    let old_bases = run.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
-    let old_logs = run.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));
-    old_bases.chain(old_logs).map(|name| name.path(&run.folder)).collect()
+
+    let old_bases = whole.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
+    let old_logs = whole.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));
+    let mut gone: Vec<String> = old_bases.chain(old_logs).map(|name| name.path(&run.folder)).collect();
+    gone.extend(whole.objects.keys().filter(|path| is_abandoned(run, path, is_running)).cloned());
+    if !is_running && bases.is_empty() && logs.is_empty() && whole.manifest.is_some() {
+        gone.push(names::manifest(&run.folder));
+    }
+    gone
+}
+
+/// Whether a file is the half of an object that nobody will finish. In a folder, an object is written under its name with `#N`.
+fn is_abandoned(run: &Run, path: &str, is_running: bool) -> bool {
+    let Some((_, name)) = path.rsplit_once('#').and_then(|(whole, _)| Name::read(whole)) else { return false };
+    let is_overtaken = match name {
+        Name::Base(half) => run.bases.iter().any(|base| base.index >= half.index),
+        Name::Log(half) => run.logs.iter().any(|log| log.last >= half.last),
+    };
+    is_overtaken || !is_running
 }
 
 /// What the last moment of each period needs that ends between two times.
@@ -59,10 +118,9 @@ fn last_moments(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseNa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::{Target, plan, runs};
+    use crate::catalog::tests::{FOLDER, base, log, run_in};
     use crate::depot::Listed;
-
-    const FOLDER: &str = "2026-11-21T14-30-01.000-00000000000000ab";
+    use quorate_proto::quoratepb::BackupManifest;
 
     /// A change a minute for 20 days, in objects of ten minutes, and a copy of the store every seven hours.
     fn history() -> Vec<Name> {
@@ -77,23 +135,19 @@ mod tests {
 
     #[test]
     fn what_is_kept_can_be_restored_and_little_else_is_left() {
-        let names = history();
-        let mut left: BTreeSet<String> = names.iter().map(|name| name.path(FOLDER)).collect();
+        let mut left = history();
         let before = left.len();
         let retention = BackupRetention { all_s: 2 * DAY_S, hourly_s: 4 * DAY_S, daily_s: 10 * DAY_S };
-        let now_s = 20 * DAY_S;
         for _ in 0..2 {
-            let listed: Vec<Listed> = left.iter().map(|name| Listed { name: name.clone(), bytes: 1 }).collect();
-            let gone = superfluous(&runs(&listed)[0], true, &retention, now_s);
-            left.retain(|name| !gone.contains(name));
+            let gone = BTreeSet::from_iter(superfluous(&run_in(FOLDER, &left), true, &retention, 20 * DAY_S));
+            left.retain(|name| !gone.contains(&name.path(FOLDER)));
         }
         assert!(left.len() < before * 2 / 5, "{} of {before} are left", left.len());
-        let listed: Vec<Listed> = left.iter().map(|name| Listed { name: name.clone(), bytes: 1 }).collect();
+
+        let run = run_in(FOLDER, &left);
         let newest = |minute: i64| {
-            let plan = plan(&listed, "", Target::Time(minute * 60)).ok()?;
-            let Some((_, Name::Base(base))) = Name::read(&plan.base.name) else { return None };
-            let chain = runs(&listed)[0].behind(base.index);
-            let reached = chain.iter().rev().find(|log| log.unix_s <= minute * 60);
+            let base = run.bases.iter().rfind(|base| base.unix_s <= minute * 60)?;
+            let reached = run.behind(base.index).into_iter().rfind(|log| log.unix_s <= minute * 60);
             Some(reached.map_or(base.index, |log| log.last) as i64)
         };
         let (hour, day) = (60, 24 * 60);
@@ -123,12 +177,31 @@ mod tests {
             Name::Base(BaseName { index: 5, revision: 5, unix_s: 100 }),
             Name::Log(LogName { first: 6, last: 9, revision: 9, unix_s: 200 }),
         ];
-        let listed: Vec<Listed> = names.iter().map(|name| Listed { name: name.path(FOLDER), bytes: 1 }).collect();
-        let gone = |is_running, now_s| superfluous(&runs(&listed)[0], is_running, &DEFAULT, now_s).len();
+        let gone = |is_running, now_s| superfluous(&run_in(FOLDER, &names), is_running, &DEFAULT, now_s).len();
         assert_eq!(
             [300, 200 + 8 * DAY_S, 200 + 300 * DAY_S, 200 + 366 * DAY_S].map(|now| gone(false, now)),
             [0, 0, 0, 2]
         );
         assert_eq!(gone(true, 200 + 3_660 * DAY_S), 0);
+    }
+
+    #[test]
+    fn a_damaged_copy_makes_no_older_one_superfluous() {
+        let none = BackupRetention::default();
+        let mut run = run_in(FOLDER, &[base(10), log(11, 20), base(20)]);
+        assert_eq!(superfluous(&run, true, &none, DAY_S).len(), 2);
+
+        run.manifest = Some(BackupManifest { damaged: vec![base(20).path(FOLDER)], ..BackupManifest::default() });
+        assert_eq!(superfluous(&run, true, &none, DAY_S), [""; 0]);
+    }
+
+    #[test]
+    fn half_a_copy_goes_once_there_is_a_newer_one() {
+        let mut run = run_in(FOLDER, &[base(10)]);
+        let halves = [base(9), base(11)].map(|name| format!("{}#1", name.path(FOLDER)));
+        for name in halves.clone() {
+            run.objects.insert(name.clone(), Listed { name, bytes: 1, version: String::new() });
+        }
+        assert_eq!(superfluous(&run, true, &DEFAULT, 200), halves[..1]);
     }
 }

@@ -16,6 +16,7 @@ mod new_member;
 mod point;
 mod progress;
 mod restored;
+mod retention;
 pub mod utl;
 pub mod v2;
 

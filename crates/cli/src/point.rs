@@ -21,16 +21,22 @@ impl Point {
     }
 }
 
-/// Reads "10m", "10m ago" or a time with its zone.
+/// Reads "10m", "10m ago", "-10m" or a time with its zone.
 pub(crate) fn unix_s(text: &str) -> Result<i64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    if let Ok(ago) = parse_duration(text.strip_suffix(" ago").unwrap_or(text)) {
+    let ago = text.strip_suffix(" ago").unwrap_or(text);
+    if let Ok(ago) = parse_duration(ago.trim_start_matches('-')) {
         return Ok(i64::try_from(now.saturating_sub(ago).as_secs()).unwrap_or(i64::MAX));
     }
     match parse_time(text) {
         Some(unix_ns) => Ok(unix_ns.div_euclid(1_000_000_000)),
         None => Err(neither(text)),
     }
+}
+
+/// The time of day, s since 1970.
+pub(crate) fn now_s() -> i64 {
+    quorate_text::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 
 fn neither(text: &str) -> String {
@@ -46,7 +52,8 @@ mod tests {
     fn a_point_is_a_revision_or_a_time() {
         assert_eq!(Point::read("12"), Ok(Point::Revision(12)));
         assert_eq!(Point::read("1970-01-01T01:00:10+01:00"), Ok(Point::Time { unix_s: 10 }));
-        assert!(Point::read("10m") == Point::read("10m ago") && Point::read("10m").is_ok());
+        let is_ten_minutes_ago = |text| (599..=601).contains(&(now_s() - unix_s(text).unwrap()));
+        assert!(["10m", "10m ago", "-10m", "-10m ago"].into_iter().all(is_ten_minutes_ago));
         for text in ["", "yesterday", "2026-12-24", "-3", "0"] {
             assert!(Point::read(text).is_err(), "{text}");
         }

@@ -4,16 +4,14 @@
 //! Not here: a member's folder (`utl`). The invariant: its folder goes when it does.
 
 use crate::new_member::path;
-use crate::point::Point;
+use crate::point::{Point, now_s};
 use crate::progress::Progress;
 use anyhow::Context;
 use quorate_backend::export::Export;
-use quorate_backup::base::ReadError;
-use quorate_backup::catalog::{Plan, Target, plan};
-use quorate_backup::depot::{Depot, Listed};
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Plan, Target, Wish, owner, time};
 use quorate_backup::key::Key;
-use quorate_backup::piece::PieceError;
-use quorate_backup::restore::{Reached, Source};
+use quorate_backup::restore::{Reached, ReadError, Source};
 use quorate_depot::{Objects, Purpose, open};
 use quorate_folder::disk::{Durability, RealDisk};
 use quorate_folder::layout::{REVISION_LOG, STORE};
@@ -21,6 +19,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_store::disk::Disk;
 use quorate_store::error::Error;
 use quorate_store::store::{Store, StoreConfig};
+use quorate_text::counted;
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -32,6 +31,12 @@ pub(crate) const BACKUP: Flag = Flag::new(
     "backup",
     Kind::Text,
     "URL of a continuous backup that has the values, where the cluster has none any more",
+);
+/// `get` has etcdctl's `--order` already.
+pub(crate) const ORDER_OF_BACKUP: Flag = Flag::new(
+    "backup-order",
+    Kind::Text,
+    "Beginning of an order's name, as `quorate backup list` shows it, if several clusters share the place",
 );
 pub(crate) const KEY_FILE: Flag =
     Flag::new("key-file", Kind::Text, "The members' --quorate-backup-key-file, if the backup is encrypted")
@@ -63,42 +68,76 @@ pub(crate) fn key(values: &Values) -> anyhow::Result<Option<Key>> {
 
 /// A moment that was found in a backup.
 pub(crate) struct Found {
-    depot: Objects,
-    listed: Vec<Listed>,
-    key: Option<Key>,
-    plan: Plan,
+    pub(crate) depot: Objects,
+    runs: Vec<Run>,
+    pub(crate) key: Option<Key>,
+    wish: Wish,
+    pub(crate) plan: Plan,
     /// Whether what other members had is no reason to stop.
     pub(crate) accepts_differences: bool,
+}
+
+/// What a restore came to.
+pub(crate) struct Outcome {
+    pub(crate) plan: Plan,
+    pub(crate) reached: Reached,
+}
+
+impl Outcome {
+    /// Names the cluster and the moment.
+    pub(crate) fn moment(&self) -> String {
+        let (run, Reached { revision, unix_s, .. }) = (&self.plan.run, self.reached);
+        format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
+    }
+
+    /// Tells what the user may not expect.
+    pub(crate) fn tell_notes(&self) {
+        let Reached { compared, differing, .. } = self.reached;
+        if differing > 0 {
+            eprintln!("Compared with the members' data at {}: it differs at {differing}.", counted(compared, "moment"));
+        }
+        self.plan.doubt.iter().chain(&self.plan.others).for_each(|note| eprintln!("{note}"));
+    }
 }
 
 impl Found {
     /// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
     pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<Self> {
         let depot = open(url, Purpose::Read)?;
-        let listed = depot.list("")?;
-        let plan = plan(&listed, order, target).map_err(anyhow::Error::msg)?;
-        Ok(Self { depot, listed, key, plan, accepts_differences: false })
+        let runs = survey(&depot)?;
+        let wish = Wish { order: order.to_owned(), ..Wish::new(target, now_s()) };
+        let plan = wish.plan(&runs).map_err(anyhow::Error::msg)?;
+        Ok(Self { depot, runs, key, wish, plan, accepts_differences: false })
     }
 
-    /// Restores in one way or another: `attempt` is told the length of the copy that it begins with. Where that copy is damaged, or
-    /// leads to another store than the members had, the one before it takes its place.
+    /// The chosen order with all its objects.
+    pub(crate) fn order(&self) -> &Run {
+        self.runs.iter().find(|run| run.folder == self.plan.run.folder).expect("the plan is of one of these")
+    }
+
+    /// Restores in one way or another. If an object is damaged, or leads to another store than the members had, others take its place.
     pub(crate) fn restore<T>(
-        mut self,
-        mut attempt: impl FnMut(&Source<'_>, u64) -> anyhow::Result<T>,
-    ) -> anyhow::Result<T> {
+        &mut self,
+        mut attempt: impl FnMut(&Source<'_>) -> anyhow::Result<(T, Reached)>,
+    ) -> anyhow::Result<(T, Outcome)> {
         loop {
-            let source = Source::new(&self.depot, self.key.clone(), self.plan.clone());
+            let source = Source::new(&self.depot, self.key.clone(), &self.plan);
             let source = source.accepting_differences(self.accepts_differences);
-            let error = match attempt(&source, self.plan.base.bytes) {
-                Ok(restored) => return Ok(restored),
+            let error = match attempt(&source) {
+                Ok((restored, reached)) => return Ok((restored, Outcome { plan: self.plan.clone(), reached })),
                 Err(error) => error,
             };
-            let is_damaged =
-                matches!(error.downcast_ref(), Some(ReadError::Differs(_) | ReadError::Piece(PieceError::Damaged(_))));
-            let older = if is_damaged { self.plan.from_older_copy(&self.listed) } else { None };
-            let Some(older) = older else { return Err(error) };
-            eprintln!("{error:#}; trying an older copy of the store");
-            self.plan = older;
+            let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
+
+            // The moment stays that of the same order.
+            self.wish.order.clone_from(&self.plan.run.folder);
+            self.wish.excluded.insert(culprit);
+            match self.wish.plan(&self.runs) {
+                Ok(plan) => self.plan = Plan { others: self.plan.others.take(), ..plan },
+                Err(_) if matches!(error.downcast_ref(), Some(ReadError::Differs(_))) => return Err(error),
+                Err(reason) => anyhow::bail!("{error:#}; without it, {reason}"),
+            }
+            eprintln!("{error:#}; trying an older copy of the store, or other objects");
         }
     }
 }
@@ -122,16 +161,19 @@ impl Drop for Folder {
 
 impl Restored {
     /// Restores a moment for one of `ctl`'s commands.
-    pub(crate) async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Reached)> {
-        let (url, key) = (values.text("backup").to_owned(), key(values)?);
-        tokio::task::spawn_blocking(move || Self::of(Found::find(&url, "", target, key)?)).await?
+    pub(crate) async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
+        let (url, order, key) =
+            (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
+        let restored =
+            tokio::task::spawn_blocking(move || Self::of(&mut Found::find(&url, &order, target, key)?)).await?;
+        restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
     }
 
     /// Restores what was found.
-    pub(crate) fn of(found: Found) -> anyhow::Result<(Self, Reached)> {
-        found.restore(|source, base_bytes| {
+    pub(crate) fn of(found: &mut Found) -> anyhow::Result<(Self, Outcome)> {
+        found.restore(|source| {
             let mut progress = Progress::of_bytes();
-            Self::fill(source, &mut |bytes| progress.tell_of(bytes, base_bytes))
+            Self::fill(source, &mut |bytes| progress.tell_of(bytes, source.base().bytes))
         })
     }
 

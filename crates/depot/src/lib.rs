@@ -3,20 +3,21 @@
 //! Owns addresses, patience and bounds. The protocols are those of the crate `object_store`, which takes credentials from the
 //! environment. Invariant: a call ends in bounded time, whatever the other side does.
 
+mod folder;
+mod odd_names;
+
 use bytes::Bytes;
+use folder::Folder;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientOptions, MultipartUpload, ObjectStore, ObjectStoreExt, RetryConfig};
-use quorate_backup::depot::{Depot, DepotError, Listed, Part, Upload};
-use quorate_backup::names::run_of;
-use std::fs::DirBuilder;
-use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
+use object_store::{
+    BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
+};
+use odd_names::SkipOddNames;
+use quorate_backup::depot::{Depot, DepotError, Listed, Part, SMALL_BYTES_MAX, Upload};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -45,7 +46,7 @@ pub struct Objects {
     store: Arc<dyn ObjectStore>,
     root: Path,
     /// Where the objects are files.
-    folder: Option<PathBuf>,
+    folder: Option<Folder>,
 }
 
 /// Opens a depot. Reaches nobody yet; of a folder it looks whether it is there.
@@ -54,8 +55,8 @@ pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
     let runtime = runtime.map_err(|error| failed("cannot start a thread", &error))?;
     let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
     if scheme == "file" {
-        let store = folder(rest, purpose)?;
-        return Ok(Objects { runtime, store: Arc::new(store), root: Path::default(), folder: Some(rest.into()) });
+        let (folder, store) = Folder::open(rest, purpose)?;
+        return Ok(Objects { runtime, store: Arc::new(store), root: Path::default(), folder: Some(folder) });
     }
     // With one of two providers built in, the HTTP client does not choose by itself. Whoever was here first chose the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -75,17 +76,17 @@ pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
         "s3" | "s3a" => {
             let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
             let builder = builder.with_client_options(allowing_http(options, "AWS_ALLOW_HTTP"));
-            builder.build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
         }
         "gs" => {
             let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry);
             let builder = builder.with_client_options(allowing_http(options, "GOOGLE_ALLOW_HTTP"));
-            builder.build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
         }
         "az" | "azure" => {
             let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry);
             let builder = builder.with_client_options(allowing_http(options, "AZURE_ALLOW_HTTP"));
-            builder.build().map(|store| Arc::new(store) as _)
+            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
         }
         _ => return Err(DepotError(format!("{url}: say s3://, gs://, az:// or file://"))),
     };
@@ -95,21 +96,6 @@ pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
 
 fn allowing_http(options: ClientOptions, variable: &str) -> ClientOptions {
     options.with_allow_http(std::env::var(variable).is_ok_and(|value| value == "true" || value == "1"))
-}
-
-/// A folder that exists. To write, it must be empty or hold backups: whoever may order a backup shall not fill any other.
-fn folder(path: &str, purpose: Purpose) -> Result<LocalFileSystem, DepotError> {
-    if !path.starts_with('/') {
-        return Err(DepotError(format!("{path}: a folder needs its whole path, from / on")));
-    }
-    let entries = std::fs::read_dir(path).map_err(|error| failed(path, &error))?;
-    let names: Vec<String> = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-    let is_ours = |name: &String| name == "lost+found" || run_of(name).is_some();
-    if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
-        return Err(DepotError(format!("{path}: this folder holds other things; make an empty one for backups")));
-    }
-    let store = LocalFileSystem::new_with_prefix(path).map_err(|error| failed(path, &error))?;
-    Ok(store.with_fsync(true).with_automatic_cleanup(true))
 }
 
 /// An error with its causes, in one line.
@@ -131,13 +117,9 @@ impl Objects {
         Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| failed(name, &error))
     }
 
-    /// The same for an object that is written. Among files, its uppermost folder is closed to other users, like a member's data.
+    /// The same for an object that is written.
     fn new_path(&self, name: &str) -> Result<Path, DepotError> {
-        if let (Some(root), Some((folder, _))) = (&self.folder, name.split_once('/')) {
-            let made = DirBuilder::new().mode(0o700).create(root.join(folder));
-            made.or_else(|error| if error.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(error) })
-                .map_err(|error| failed("cannot write", &error))?;
-        }
+        self.folder.as_ref().map_or(Ok(()), |folder| folder.prepare(name))?;
         self.path(name)
     }
 }
@@ -150,13 +132,26 @@ impl Depot for Objects {
     }
 
     fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, DepotError> {
-        let path = self.new_path(name)?;
-        let begun = self.runtime.block_on(self.store.put_multipart(&path));
-        let parts = begun.map_err(|error| failed("cannot write", &error))?;
-        Ok(Box::new(Large { objects: self, parts: Some(parts), pending: Vec::new() }))
+        Ok(Box::new(Large { objects: self, name: name.to_owned(), parts: None, pending: Vec::new() }))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError> {
+        if let Some(folder) = &self.folder {
+            return folder.get(name);
+        }
+        match self.runtime.block_on(self.store.get_range(&self.path(name)?, 0..SMALL_BYTES_MAX)) {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            // No range of an empty object can be read.
+            Err(error) if error.to_string().contains("Range Not Satisfiable") => Ok(Some(Bytes::new())),
+            Err(error) => Err(failed("cannot read", &error)),
+        }
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError> {
+        if let Some(files) = &self.folder {
+            return files.list(folder);
+        }
         let prefix = self.path(folder)?;
         let prefix = (!prefix.as_ref().is_empty()).then_some(prefix);
         let listed: Result<Vec<_>, _> = self.runtime.block_on(self.store.list(prefix.as_ref()).try_collect());
@@ -165,9 +160,11 @@ impl Depot for Objects {
             let parts: Vec<_> = location.prefix_match(&self.root)?.map(|part| part.as_ref().to_owned()).collect();
             Some(parts.join("/"))
         };
-        let objects = listed.into_iter();
-        let mut objects: Vec<Listed> =
-            objects.filter_map(|object| Some(Listed { name: name(&object.location)?, bytes: object.size })).collect();
+        let ours = |object: ObjectMeta| {
+            let version = format!("{} {}", object.e_tag.unwrap_or_default(), object.last_modified);
+            Some(Listed { name: name(&object.location)?, bytes: object.size, version })
+        };
+        let mut objects: Vec<Listed> = listed.into_iter().filter_map(ours).collect();
         objects.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(objects)
     }
@@ -182,6 +179,9 @@ impl Depot for Objects {
     }
 
     fn remove(&self, names: &[String]) -> Result<(), DepotError> {
+        if let Some(folder) = &self.folder {
+            return folder.remove(names);
+        }
         let paths = names.iter().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
         let locations = stream::iter(paths.into_iter().map(Ok)).boxed();
         let removed: Vec<object_store::Result<Path>> =
@@ -195,7 +195,8 @@ impl Depot for Objects {
 /// An object in parts.
 struct Large<'a> {
     objects: &'a Objects,
-    /// `None`: it is at its end.
+    name: String,
+    /// `None`: no part was sent yet, or the object is at its end.
     parts: Option<Box<dyn MultipartUpload>>,
     pending: Vec<u8>,
 }
@@ -203,7 +204,14 @@ struct Large<'a> {
 impl Large<'_> {
     fn send(&mut self) -> Result<(), DepotError> {
         let part = std::mem::take(&mut self.pending);
-        let Some(parts) = &mut self.parts else { return Ok(()) };
+        let parts = match &mut self.parts {
+            Some(parts) => parts,
+            None => {
+                let path = self.objects.new_path(&self.name)?;
+                let begun = self.objects.runtime.block_on(self.objects.store.put_multipart(&path));
+                self.parts.insert(begun.map_err(|error| failed("cannot write", &error))?)
+            }
+        };
         let sent = self.objects.runtime.block_on(parts.put_part(part.into()));
         sent.map_err(|error| failed("cannot write", &error))
     }
@@ -222,7 +230,13 @@ impl Upload for Large<'_> {
     }
 
     fn finish(mut self: Box<Self>) -> Result<(), DepotError> {
-        self.send()?;
+        // One request leaves nothing behind if the member is killed.
+        if self.parts.is_none() {
+            return self.objects.put(&self.name, std::mem::take(&mut self.pending).into());
+        }
+        if !self.pending.is_empty() {
+            self.send()?;
+        }
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
         let done = self.objects.runtime.block_on(parts.complete());
         done.map(drop).map_err(|error| failed("cannot write", &error))

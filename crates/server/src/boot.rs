@@ -13,7 +13,7 @@ pub use ready::Greeting;
 
 use crate::api::cluster::promotion;
 use crate::auth::Authenticator;
-use crate::backup;
+use crate::backup::{self, Backup};
 use crate::config::{Config, InitialClusterState, REQUEST_BYTES_MAX};
 use crate::http::watching;
 use crate::port::accept_clients;
@@ -22,6 +22,7 @@ use crate::surface::ClientSurface;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, lock_folders, open_data, tell_defragmentation};
 use quorate_backup::key::Key;
+use quorate_backup::ship;
 use quorate_folder::layout::REVISION_SEGMENT_BYTES;
 use quorate_member::backend::{Backend, BackendParts, Identity, Limits, leaderless_ms};
 use quorate_member::board::{Clock, StatusBoard};
@@ -453,18 +454,8 @@ async fn run_member(
     tokio::spawn(time_of_day::run(running.backend.clone(), running.transport.clone()));
     tokio::spawn(feature_level::run(running.backend.clone(), running.transport.clone()));
     tokio::spawn(time_marks::run(running.backend.clone()));
-    let encrypts_backups = backup_key.is_some();
-    let backup = backup::Parts {
-        backend: running.backend.clone(),
-        peers: running.transport.clone(),
-        disk: running.disk.clone(),
-        folders: data::folders(&config),
-        settings: config.backup.clone(),
-        key: backup_key,
-        begins_anew: config.force_new_cluster,
-        refusal_logged: String::new(),
-    };
-    tokio::spawn(backup::run(backup, room::free_bytes));
+    let backup = backup_of(&config, &running, backup_key);
+    tokio::spawn(backup.clone().run(running.disk.clone(), room::free_bytes));
     tokio::spawn(quota_watch::run(running.backend.clone(), running.transport.clone()));
     tokio::spawn(notices::log_changes(running.backend.reader().clone()));
     tokio::spawn(notices::watch_open_files());
@@ -488,13 +479,20 @@ async fn run_member(
         election_timeout: Duration::from_millis(config.election_timeout_ms),
         strict_reconfig: config.strict_reconfig_check,
         learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
-        encrypts_backups,
         client_threads: threads.count(),
     };
     let (backend, peers) = (running.backend.clone(), running.transport.clone());
     let spans = tracer.as_ref().map(|(tracer, _)| tracer.clone());
     let surface = Arc::new(ClientSurface {
-        gate: Arc::new(Gate::new(backend.clone(), peers, authenticator, metrics.clone(), spans, settings)),
+        gate: Arc::new(Gate::new(
+            backend.clone(),
+            peers,
+            backup.clone(),
+            authenticator,
+            metrics.clone(),
+            spans,
+            settings,
+        )),
         backend,
         metrics,
         debug_pages: config.operability.debug_pages,
@@ -567,13 +565,22 @@ async fn run_member(
     tracing::info!("closing etcd server");
     publishing.abort();
     cluster_version.abort();
-    stop_member(running, &stop, room.acquire_many(connections_max), deadline).await;
+    stop_member(running, &backup, &stop, room.acquire_many(connections_max), deadline).await;
     if let Some((_, exporting)) = tracer {
         // What the collector does not take by then is lost.
         let _ = tokio::time::timeout_at(deadline.into(), exporting).await;
     }
     tracing::info!("closed etcd server");
     Ok(())
+}
+
+fn backup_of(config: &Config, running: &Running, key: Option<Key>) -> Arc<Backup> {
+    let identity = running.backend.identity();
+    let home = backup::home(&config.data_dir, &[&config.advertise_client_urls, &config.initial_advertise_peer_urls]);
+    let member =
+        ship::Member { id: identity.member_id, name: config.name.clone(), cluster_id: identity.cluster_id, home, key };
+    let (backend, peers) = (running.backend.clone(), running.transport.clone());
+    Backup::new(backend, peers, data::folders(config), config.backup.clone(), member, config.force_new_cluster)
 }
 
 /// Ends connections that can end, and refuses who waits or comes.
@@ -584,8 +591,14 @@ async fn part_from_clients(stop: &watch::Sender<bool>, waiting: &Waiting, all_le
     waiting.stop();
 }
 
-/// The graceful end: leadership, connections, threads, in this order.
-async fn stop_member(running: Running, stop: &watch::Sender<bool>, all_left: impl Future, deadline: Instant) {
+/// The graceful end: leadership, connections, backup, threads, in this order.
+async fn stop_member(
+    running: Running,
+    backup: &Arc<Backup>,
+    stop: &watch::Sender<bool>,
+    all_left: impl Future,
+    deadline: Instant,
+) {
     let Running { backend, mailbox, waiting, transport, apply, disk, threads } = running;
     drop((apply, disk));
     let status = backend.status();
@@ -605,6 +618,11 @@ async fn stop_member(running: Running, stop: &watch::Sender<bool>, all_left: imp
         }
     }
     part_from_clients(stop, &waiting, all_left).await;
+
+    let parted = Instant::now();
+    backup.finish().await;
+    let deadline = deadline + parted.elapsed();
+
     mailbox.stop();
     let joined = tokio::task::spawn_blocking(move || threads.into_iter().all(|thread| thread.join().is_ok()));
     match tokio::time::timeout(deadline.saturating_duration_since(Instant::now()), joined).await {

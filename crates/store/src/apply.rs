@@ -154,7 +154,7 @@ impl Applier<'_> {
                 Ok(ReplyBody::Done)
             }
             Some(Operation::DigestReport(report)) => Ok(self.judge(report)),
-            // These three are no part of the digest: members of earlier releases keep none of them.
+            // These are no part of the digest: members of earlier releases keep none of them.
             Some(Operation::TimeMark(mark)) => {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
@@ -165,6 +165,14 @@ impl Applier<'_> {
             }
             Some(Operation::BackupMark(mark)) => {
                 self.state.backup.mark(mark);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupTrial(trial)) => {
+                self.state.backup.begin_trial(trial);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupReport(report)) => {
+                self.state.backup.report(report, |id| self.state.members.get(id).is_some());
                 Ok(ReplyBody::Done)
             }
         }
@@ -440,6 +448,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::DigestReport(_)
         | Operation::TimeMark(_)
         | Operation::BackupOrder(_)
+        | Operation::BackupTrial(_)
+        | Operation::BackupReport(_)
         | Operation::BackupMark(_) => false,
     }
 }

@@ -2,42 +2,51 @@
 //!
 //! Uploads nothing. Invariant: the position of a backup never goes back, so that what a member gives up of its log is uploaded.
 
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupState};
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial};
 
 /// The backup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Backup(BackupState);
+
+/// The store behind a whole entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Boundary {
+    /// The entry.
+    pub index: u64,
+    /// The store's revision.
+    pub revision: i64,
+    /// The store's digest.
+    pub digest: u64,
+    /// The index of the v2 tree.
+    pub v2_index: u64,
+    /// The revision of users and roles.
+    pub auth_revision: u64,
+    /// A hash of what else a restore brings back; 0 below feature level 3, where renewals of leases would change it.
+    pub others: u64,
+}
 
 /// What a member that may have to upload looks at, all of one moment.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BackupView {
     /// The backup.
     pub state: BackupState,
-    /// The last applied entry.
-    pub applied_index: u64,
-    /// The store's revision behind it.
-    pub revision: i64,
-    /// The store's digest behind it.
-    pub digest: u64,
-    /// Differs when data does: keys, v2 keys, users and roles. Renewals of leases and the like change only the digest.
-    pub changes: (i64, u64, u64),
+    /// The last entry that is applied as a whole.
+    pub applied: Boundary,
+    /// Whether all members keep the sequence and the tokens of marks: the cluster has feature level 3.
+    pub has_tokens: bool,
 }
 
 impl BackupView {
     /// The running order and its mark; `None`: nothing is to be uploaded.
     pub fn running(&self) -> Option<(&BackupOrder, &BackupMark)> {
-        let BackupState { order: Some(order), mark: Some(mark) } = &self.state else { return None };
+        let BackupState { order: Some(order), mark: Some(mark), .. } = &self.state else { return None };
         (order.run != 0).then_some((order, mark))
     }
 
     /// Whether a mark stands behind all changes of data.
     pub fn is_covered_by(&self, mark: &BackupMark) -> bool {
-        self.changes == (mark.revision, mark.v2_index, mark.auth_revision)
-    }
-
-    /// Whether everything is uploaded that has to be.
-    pub fn is_up_to_date(&self) -> bool {
-        self.running().is_none_or(|(_, mark)| self.is_covered_by(mark))
+        let Boundary { revision, v2_index, auth_revision, others, .. } = self.applied;
+        (revision, v2_index, auth_revision, others) == (mark.revision, mark.v2_index, mark.auth_revision, mark.others)
     }
 }
 
@@ -48,7 +57,7 @@ impl Backup {
 
     /// `None`: there was never one.
     pub(crate) fn record(&self) -> Option<BackupState> {
-        self.0.order.is_some().then(|| self.0.clone())
+        (self.0.order.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
     }
 
     /// An order counts from its own entry on. `index`: that entry.
@@ -57,6 +66,7 @@ impl Backup {
         // Of one that stops, or that changes only how long things are kept, what was uploaded stays known.
         if order.run != 0 && order.run != current {
             self.0.mark = Some(BackupMark { run: order.run, index, ..BackupMark::default() });
+            self.0.reports.clear();
         }
         self.0.order = Some(order.clone());
     }
@@ -69,9 +79,28 @@ impl Backup {
         }
         let (order, current) = (&self.0.order, &self.0.mark);
         let is_of_order = order.as_ref().is_some_and(|order| order.run != 0 && order.run == mark.run);
-        if is_of_order && current.as_ref().is_none_or(|current| current.index <= mark.index) {
+        let follows = |current: &BackupMark| {
+            current.index <= mark.index && (current.sequence == 0 || current.sequence < mark.sequence)
+        };
+        if is_of_order && current.as_ref().is_none_or(follows) {
             self.0.mark = Some(BackupMark { order: None, ..mark.clone() });
         }
+    }
+
+    pub(crate) fn begin_trial(&mut self, trial: &BackupTrial) {
+        self.0.trial = Some(trial.clone());
+    }
+
+    /// Keeps each member's newest report on the trial, and on the order if it names a problem.
+    pub(crate) fn report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
+        let BackupState { order, reports, trial, .. } = &mut self.0;
+        let (reports, is_kept) = match (trial, order) {
+            (Some(trial), _) if trial.id == report.subject => (&mut trial.reports, true),
+            (_, Some(order)) if order.run == report.subject => (reports, !report.problem.is_empty()),
+            _ => return,
+        };
+        reports.retain(|kept| kept.member != report.member && is_member(kept.member));
+        reports.extend(is_kept.then(|| report.clone()));
     }
 }
 
@@ -108,5 +137,15 @@ mod tests {
         assert!(!running(&backup) && backup.0.mark == Some(mark(1, 12)));
         backup.begin(&order(3), 18);
         assert_eq!(backup.0.mark.as_ref().map(|mark| mark.index), Some(18));
+    }
+
+    #[test]
+    fn of_two_marks_that_follow_the_same_one_the_first_counts() {
+        let mut backup = Backup::default();
+        backup.begin(&BackupOrder { run: 1, ..BackupOrder::default() }, 10);
+        for (member, sequence) in [(7, 1), (8, 1), (8, 0)] {
+            backup.mark(&BackupMark { run: 1, index: 10, member, sequence, ..BackupMark::default() });
+        }
+        assert_eq!(backup.0.mark.map(|mark| mark.member), Some(7));
     }
 }

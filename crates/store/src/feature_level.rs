@@ -21,7 +21,8 @@ impl FeatureLevel {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             // Release 0.2.0 knows backup orders, but cannot be told from 0.1.0 by its level.
-            Operation::BackupOrder(_) | Operation::V2Shift(_) => Self::V0_3,
+            Operation::BackupOrder(_) => Self::V0_3,
+            Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             // Release 0.1.0 skips these two, and nothing is lost: each mark is followed by another.
             Operation::TimeMark(_) | Operation::BackupMark(_) => Self::BASE,
             // The leader proposes it only after every member has published the level.

@@ -9,7 +9,7 @@ pub use crate::ranges::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
 pub use txns::{Turn, TxnReading};
 
 use crate::auth::{Act, AuthError, AuthView};
-use crate::backup::BackupView;
+use crate::backup::{BackupView, Boundary};
 use crate::compaction_hashes::HashKv;
 use crate::cost::{self, Cost};
 use crate::downgrade;
@@ -21,6 +21,7 @@ use crate::range::KeyRange;
 use crate::ranges;
 use crate::scrub::Scrub;
 use crate::state::Core;
+use crate::times::Unknown;
 use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
 use crate::watch::WatchHub;
 use bytes::Bytes;
@@ -93,21 +94,28 @@ impl StoreReader {
         self.core.state.read().times.newest()
     }
 
-    /// The revision that was the newest at a time, s since 1970, and the oldest time with a known one; 0 where there is none.
-    pub fn revision_at(&self, unix_s: i64) -> (i64, i64) {
-        let state = self.core.state.read();
-        (state.times.revision_at(unix_s), state.times.oldest_unix_s())
+    /// The revision that was the newest at a time, s since 1970.
+    pub fn revision_at(&self, unix_s: i64) -> Result<i64, Unknown> {
+        self.core.state.read().times.revision_at(unix_s)
     }
 
-    /// The continuous backup, and the revision of everything that it is there for: it changes with each change of data.
+    /// The first known time at which the store had a revision, s since 1970.
+    pub fn time_of(&self, revision: i64) -> Option<i64> {
+        self.core.state.read().times.time_of(revision)
+    }
+
+    /// The store behind the last whole entry.
+    pub fn boundary(&self) -> Boundary {
+        self.core.state.read().boundary()
+    }
+
+    /// The continuous backup, and the data that it is there for.
     pub fn backup(&self) -> BackupView {
         let state = self.core.state.read();
         BackupView {
             state: state.backup.record().unwrap_or_default(),
-            applied_index: state.applied_index,
-            revision: state.revision,
-            digest: state.digest,
-            changes: (state.revision, state.v2.index(), state.auth.revision()),
+            applied: state.boundary(),
+            has_tokens: state.feature_level >= FeatureLevel::V0_3,
         }
     }
 

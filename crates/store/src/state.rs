@@ -3,7 +3,7 @@
 //! Invariant: `index` and `view` fit together: under the lock, every location in the index can be read from the view.
 
 use crate::auth::{AuthError, AuthView, Changed};
-use crate::backup::Backup;
+use crate::backup::{Backup, Boundary};
 use crate::compaction_hashes::CompactionHashes;
 use crate::damage::Damage;
 use crate::error::{DiskError, Error};
@@ -60,6 +60,8 @@ pub(crate) struct State {
     pub(crate) times: Times,
     /// The continuous backup.
     pub(crate) backup: Backup,
+    /// The store before the entry that is being applied; `None` between entries.
+    pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
     pub(crate) feature_level: FeatureLevel,
     pub(crate) cluster_version: String,
@@ -291,11 +293,31 @@ impl State {
         self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
     }
 
+    /// The store behind the last whole entry. The lock is released within long entries.
+    pub(crate) fn boundary(&self) -> Boundary {
+        self.entry_begun.unwrap_or_else(|| {
+            let others = [self.leases.count(), self.leases.len() as u64, self.compact_revision as u64];
+            let others = others.into_iter().fold(u64::from(self.auth.enabled()), mixed);
+            Boundary {
+                index: self.applied_index,
+                revision: self.revision,
+                digest: self.digest,
+                v2_index: self.v2.index(),
+                auth_revision: self.auth.revision(),
+                others: if self.feature_level >= FeatureLevel::V0_3 { others } else { 0 },
+            }
+        })
+    }
+
     /// Folds bytes into the digest.
     pub(crate) fn digest(&mut self, bytes: &[u8]) {
         let sum = u64::from(crc32c::crc32c(bytes)) | ((bytes.len() as u64) << 32);
-        self.digest = (self.digest.rotate_left(5) ^ sum).wrapping_mul(0x517c_c1b7_2722_0a95);
+        self.digest = mixed(self.digest, sum);
     }
+}
+
+fn mixed(hash: u64, word: u64) -> u64 {
+    (hash.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95)
 }
 
 /// Decodes what a store encoded: this one, or that of the member whose snapshot it took.

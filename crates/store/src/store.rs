@@ -274,6 +274,7 @@ impl Store {
         let mut turns = batch.commands[done..].chunks(COMMANDS_PER_TURN).peekable();
         while let Some(commands) = turns.next() {
             let mut state = self.core.state.write();
+            state.entry_begun = Some(state.boundary());
             let mut applier = Applier {
                 core: &self.core,
                 state: &mut state,
@@ -298,8 +299,7 @@ impl Store {
                 done += 1;
             }
             if turns.peek().is_none() {
-                state.applied_index = index;
-                state.applied_term = term;
+                (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
             }
             self.core.revision.store(state.revision, Release);
         }
@@ -336,6 +336,7 @@ impl Store {
         let mut outcome = Outcome::default();
         {
             let mut state = self.core.state.write();
+            state.entry_begun = Some(state.boundary());
             if let Ok(conf_state) = &verdict {
                 let before = state.members.removed();
                 state.members.apply(change.as_ref(), conf_state);
@@ -377,8 +378,7 @@ impl Store {
     fn applied(&mut self, index: u64, term: u64, events: Option<&mut Vec<EventRecord>>) {
         let revision = {
             let mut state = self.core.state.write();
-            state.applied_index = index;
-            state.applied_term = term;
+            (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
             state.revision
         };
         self.hub.publish(revision, events);
@@ -542,6 +542,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         digest_round: Round::load(checkpoint.digest_round.as_ref()),
         times: Times::load(&checkpoint.time_marks),
         backup: Backup::load(checkpoint.backup.as_ref()),
+        entry_begun: None,
         members: Membership::load(checkpoint),
         feature_level: FeatureLevel(checkpoint.feature_level),
         cluster_version: checkpoint.cluster_version.clone(),

@@ -21,6 +21,7 @@ use quorate_store::compaction_hashes::HashKv;
 use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::SHORTAGE;
 use quorate_store::reader::upkeep::shown;
+use quorate_store::times::Unknown;
 use quorate_text::duration_text;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -82,11 +83,19 @@ pub(crate) fn shown_size(bytes: u64) -> u64 {
 
 /// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
 pub(super) fn status(call: &Authorized, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
-    let MomentQuestion { unix_s, release } = question;
+    let MomentQuestion { unix_s, release, revision } = question;
     let reader = call.reader();
     if unix_s != 0 {
-        let (revision, oldest_unix_s) = reader.revision_at(unix_s);
-        return Ok(framed(&MomentAnswer { revision, oldest_unix_s, ..MomentAnswer::default() }));
+        let mut answer = MomentAnswer::default();
+        match reader.revision_at(unix_s) {
+            Ok(revision) => answer.revision = revision,
+            Err(Unknown::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
+            Err(Unknown::Between(earlier, later)) => (answer.earlier_unix_s, answer.later_unix_s) = (earlier, later),
+        }
+        return Ok(framed(&answer));
+    }
+    if revision != 0 {
+        return Ok(framed(&MomentAnswer { unix_s: reader.time_of(revision).unwrap_or(0), ..MomentAnswer::default() }));
     }
     if release {
         let release = version::QUORATE.to_owned();

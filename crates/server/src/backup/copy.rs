@@ -1,113 +1,108 @@
 //! Copies of the whole store, and the removal of what is too old: long work beside the uploading of the log.
 
-use super::Parts;
+use super::{Backup, unix_s};
 use quorate_backup::base;
-use quorate_backup::names::{BaseName, Name, folder};
+use quorate_backup::depot::DepotError;
 use quorate_backup::piece::Press;
-use quorate_backup::ship::prune;
+use quorate_backup::retention::{Pruned, prune};
+use quorate_backup::ship::{Now, Shipper};
 use quorate_depot::{Purpose, open};
 use quorate_net::thread::work_behind;
 use quorate_proto::quoratepb::BackupOrder;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
-/// After an attempt that failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// How often objects are removed that are too old.
-const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often objects are removed that are too old, and how soon that is tried again, ms.
+const PRUNE_INTERVAL_MS: u64 = 3_600_000;
+const PRUNE_RETRY_MS: u64 = 60_000;
 
-/// A copy that is there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Copied {
-    pub(super) run: u64,
-    pub(super) index: u64,
-    pub(super) bytes: u64,
+/// What a piece of work came to.
+enum Done {
+    Copied(Result<(), String>),
+    Pruned(Result<Pruned, DepotError>),
 }
 
-/// The work under way, if there is any.
+/// The work under way for one order, if there is any.
 #[derive(Default)]
-pub(super) struct Copying {
-    under_way: Option<oneshot::Receiver<anyhow::Result<Option<Copied>>>>,
-    not_before: Option<Instant>,
-    pruned: Option<Instant>,
+pub(super) struct Chores {
+    under_way: Option<oneshot::Receiver<Done>>,
+    prune_ms: u64,
 }
 
-impl Copying {
-    /// What came of it, once.
-    pub(super) fn take_done(&mut self) -> Option<Copied> {
-        let outcome = match self.under_way.as_mut()?.try_recv() {
-            Err(oneshot::error::TryRecvError::Empty) => return None,
-            Ok(outcome) => outcome,
-            Err(error) => Err(error.into()),
-        };
-        self.under_way = None;
-        match outcome {
-            Ok(copied) => {
-                self.pruned = Some(Instant::now());
-                copied
+impl Chores {
+    /// Tells the shipper of work that has ended, and begins what is due.
+    pub(super) fn tend(&mut self, backup: &Arc<Backup>, runtime: &Handle, shipper: &mut Shipper, now: Now) {
+        match self.under_way.as_mut().map(oneshot::Receiver::try_recv) {
+            None => {}
+            Some(Err(TryRecvError::Empty)) => return,
+            Some(Err(TryRecvError::Closed)) => {
+                self.end(Done::Copied(Err("its thread has failed".to_owned())), shipper, now)
             }
-            Err(error) => {
-                self.not_before = Some(Instant::now() + RETRY_PAUSE);
-                tracing::warn!(error = format!("{error:#}"), "cannot copy the store to the backup; trying again");
-                None
-            }
+            Some(Ok(done)) => self.end(done, shipper, now),
         }
-    }
 
-    /// Begins what is to be done: only the member that uploads does it.
-    pub(super) fn tend(
-        &mut self,
-        parts: &Parts,
-        runtime: &Handle,
-        order: &BackupOrder,
-        wants_base: bool,
-        uploads: bool,
-    ) {
-        let now = Instant::now();
-        let is_old = self.pruned.is_none_or(|pruned| now > pruned + PRUNE_INTERVAL);
-        let is_early = self.not_before.is_some_and(|not_before| now < not_before);
-        if self.under_way.is_some() || is_early || !uploads || !(wants_base || is_old) {
+        // Pruning comes first, since it tells which keys the older orders need.
+        let prunes = now.ms >= self.prune_ms && shipper.may_prune();
+        if !prunes && !shipper.wants_copy(now) {
             return;
         }
-        let (parts, runtime, order) = (parts.clone(), runtime.clone(), order.clone());
-        let work = move || tend(&parts, &runtime, &order, wants_base);
+        let (backup, runtime, order) = (backup.clone(), runtime.clone(), shipper.order().clone());
+        let work = move || match prunes {
+            true => Done::Pruned(remove_old(&backup, &order)),
+            false => Done::Copied(copy(&backup, &runtime, &order).map_err(|error| format!("{error:#}"))),
+        };
         match work_behind("backup-copy", work) {
             Ok(under_way) => self.under_way = Some(under_way),
-            Err(_) => self.not_before = Some(now + RETRY_PAUSE),
+            Err(error) => self.end(Done::Copied(Err(error.to_string())), shipper, now),
+        }
+    }
+
+    fn end(&mut self, done: Done, shipper: &mut Shipper, now: Now) {
+        self.under_way = None;
+        match done {
+            Done::Copied(outcome) => {
+                match &outcome {
+                    Ok(()) => self.prune_ms = 0,
+                    Err(error) => tracing::warn!(error, "cannot copy the store to the backup; trying again"),
+                }
+                shipper.copied(now, outcome);
+            }
+            Done::Pruned(outcome) => {
+                let failure = outcome.as_ref().map_or_else(Some, |pruned| pruned.failure.as_ref());
+                if let Some(error) = failure {
+                    tracing::warn!(
+                        error = error.to_string(),
+                        "cannot remove old objects from the backup; trying again"
+                    );
+                }
+                self.prune_ms = now.ms + if failure.is_some() { PRUNE_RETRY_MS } else { PRUNE_INTERVAL_MS };
+                shipper.pruned(outcome);
+            }
         }
     }
 }
 
-fn tend(parts: &Parts, runtime: &Handle, order: &BackupOrder, wants_base: bool) -> anyhow::Result<Option<Copied>> {
-    let depot = open(&order.url, Purpose::Upload)?;
-    let copied = if wants_base {
-        let started = Instant::now();
-        let moment = runtime.block_on(parts.backend.moment())?;
-        let checkpoint = moment.checkpoint();
-        let (index, revision, unix_s) = (checkpoint.applied_index, checkpoint.revision, parts.unix_s());
-        let name = Name::Base(BaseName { index, revision, unix_s });
-        let key = parts.key.clone().filter(|_| order.encrypted);
-        let press = &mut Press { key, random: StdRng::from_os_rng() };
-        let upload = quorate_backup::depot::Depot::begin(&depot, &name.path(&folder(order)))?;
-        let bytes = base::write(&moment, order.run, unix_s, press, upload)?;
-        let took = quorate_text::duration_text(started.elapsed());
-        tracing::info!(revision, bytes, took, "copied the store to the backup");
-        Some(Copied { run: order.run, index, bytes })
-    } else {
-        None
-    };
+fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Result<()> {
+    let (started, depot) = (Instant::now(), open(&order.url, Purpose::Upload)?);
+    let moment = runtime.block_on(backup.backend.moment())?;
+    let press = &mut Press { key: backup.member.key.clone(), random: StdRng::from_os_rng() };
+    let bytes = base::write(&depot, order, backup.member.cluster_id, &moment, unix_s(&backup.backend), press)?;
 
+    let (revision, took) = (moment.checkpoint().revision, quorate_text::duration_text(started.elapsed()));
+    tracing::info!(revision, bytes, took, "copied the store to the backup");
+    Ok(())
+}
+
+fn remove_old(backup: &Backup, order: &BackupOrder) -> Result<Pruned, DepotError> {
     // Clocks that were set forward by mistake would make everything look old.
-    if parts.backend.cluster_clock().is_in_doubt(Instant::now()) {
-        return Ok(copied);
+    let is_in_doubt = backup.backend.cluster_clock().is_in_doubt(Instant::now());
+    let pruned = prune(&open(&order.url, Purpose::Upload)?, order, (!is_in_doubt).then(|| unix_s(&backup.backend)))?;
+    if pruned.objects > 0 {
+        tracing::info!(objects = pruned.objects, "removed what need not be kept any more from the backup");
     }
-    let retention = order.retention.unwrap_or(quorate_backup::retention::DEFAULT);
-    let removed = prune(&depot, Some(order), &retention, parts.unix_s())?;
-    if removed > 0 {
-        tracing::info!(objects = removed, "removed what need not be kept any more from the backup");
-    }
-    Ok(copied)
+    Ok(pruned)
 }

@@ -1,21 +1,44 @@
 //! The thread that uploads, while this member is the one, and watches the one that is otherwise.
 
-use super::Parts;
-use super::copy::{Copied, Copying};
+use super::copy::Chores;
+use super::{Backup, unix_s};
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 use quorate_backup::depot::{Depot, DepotError, Listed, Part, Upload};
-use quorate_backup::ship::{Now, Shipper, Turn};
-use quorate_depot::{Purpose, open};
-use quorate_proto::quoratepb::BackupMark;
+use quorate_backup::ship::{End, Now, Shipper, Turn};
+use quorate_depot::{Objects, Purpose, open};
+use quorate_folder::reading_disk::ReadingDisk;
+use quorate_node::wal::LogReader;
+use quorate_proto::quoratepb::{BackupMark, BackupOrder};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// Between two turns.
 const TURN_INTERVAL: Duration = Duration::from_millis(250);
-/// While the log or the store cannot be read.
-const DISK_PAUSE: Duration = Duration::from_secs(5);
+
+/// Tells the thread that the member stops.
+#[derive(Default)]
+pub(super) struct Bell {
+    end: Mutex<Option<End>>,
+    rung: Condvar,
+}
+
+impl Bell {
+    pub(super) fn ring(&self, end: End) {
+        *self.end.lock() = Some(end);
+        self.rung.notify_all();
+    }
+
+    /// Waits for at most `pause`. Returns why the member stops, if it does.
+    fn wait(&self, pause: Duration) -> Option<End> {
+        let mut end = self.end.lock();
+        self.rung.wait_while_for(&mut end, |end| end.is_none(), pause);
+        *end
+    }
+}
 
 /// Stands for a place that cannot be opened: whoever wants to write there hears why.
 struct Closed(DepotError);
@@ -26,6 +49,10 @@ impl Depot for Closed {
     }
 
     fn begin(&self, _: &str) -> Result<Box<dyn Upload + '_>, DepotError> {
+        Err(self.0.clone())
+    }
+
+    fn get(&self, _: &str) -> Result<Option<Bytes>, DepotError> {
         Err(self.0.clone())
     }
 
@@ -42,83 +69,98 @@ impl Depot for Closed {
     }
 }
 
-/// The depot of a URL. One that could not be opened is tried again at each call.
-fn depot_of(url: &str) -> (Box<dyn Depot>, bool) {
-    match open(url, Purpose::Upload) {
-        Ok(objects) => (Box::new(objects), true),
-        Err(error) => (Box::new(Closed(error)), false),
+/// The depot of a URL. One that could not be opened is tried again at each use.
+fn reopened<'a>(depot: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn Depot {
+    if depot.is_err() {
+        *depot = open(url, Purpose::Upload).map_err(Closed);
+    }
+    match depot {
+        Ok(objects) => objects,
+        Err(closed) => closed,
     }
 }
 
-/// Uploads until there is no backup any more.
-pub(super) fn run(parts: &Parts, runtime: &Handle) {
-    let begun = Instant::now();
-    let own_id = parts.backend.identity().member_id;
-    let mut shipper = Shipper::new(own_id, parts.log_reader(), parts.key.clone(), StdRng::from_os_rng());
-    let mut depot: Option<(String, Box<dyn Depot>)> = None;
-    let mut copying = Copying::default();
-    let mut told = BackupMark::default();
+/// Carries orders out until there is none any more, or the member stops.
+pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
+    while let Some(order) = backup.backend.reader().backup().running().map(|(order, _)| order.clone()) {
+        if carry_out(backup, runtime, order) != End::Order {
+            return;
+        }
+    }
+}
+
+fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End {
+    let (begun, url, reader) = (Instant::now(), order.url.clone(), backup.backend.reader());
+    let (root, name) = backup.folders.wal_parts();
+    let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
+    let mut shipper = Shipper::new(backup.member.clone(), order, log, StdRng::from_os_rng());
+    let mut depot = open(&url, Purpose::Upload).map_err(Closed);
+    let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
+
     loop {
-        let view = parts.backend.reader().backup();
-        let Some((order, mark)) = view.running() else { return };
-        tell(own_id, &told, mark);
-        told.clone_from(mark);
-        if depot.as_ref().is_none_or(|(url, _)| *url != order.url) {
-            depot = None;
-        }
-        if parts.backend.reader().is_quarantined() {
-            // Another member takes over: nothing of this store may be called the cluster's.
-            std::thread::sleep(DISK_PAUSE);
-            continue;
-        }
-        let (opened, is_open) = match depot.take() {
-            Some((_, opened)) => (opened, true),
-            None => depot_of(&order.url),
-        };
-        let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let (rank, is_uploader_gone) = surroundings(parts, mark);
-        let now = Now { ms, unix_s: parts.unix_s(), rank, is_uploader_gone };
-        let turn = shipper.turn(now, &view, &*opened);
-        depot = is_open.then(|| (order.url.clone(), opened));
-        let Turn { mark, is_behind } = match turn {
-            Ok(turn) => turn,
-            Err(error) => {
-                tracing::warn!(error = error.to_string(), "cannot read the log for the backup");
-                std::thread::sleep(DISK_PAUSE);
-                continue;
+        let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
+        let view = reader.backup();
+        let mark = view.state.mark.clone().unwrap_or_default();
+        let now = surroundings(backup, &mark, begun);
+        let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
+
+        // Another member takes over: nothing of this store may be called the cluster's.
+        match (end, reader.is_quarantined()) {
+            (Some(end), true) => return end,
+            (None, true) => continue,
+            (Some(end), false) => {
+                let reason = if shipper.is_wanted(&view) { end } else { End::Order };
+                if let Err(error) = shipper.finish(reason, now, &view, reopened(&mut depot, &url)) {
+                    tracing::warn!(error, "cannot upload the last changes to the backup");
+                }
+                return end;
             }
-        };
-        if let Some(mark) = mark {
-            parts.mark(runtime, mark);
+            (None, false) => {}
         }
-        if let Some(Copied { run, index, bytes }) = copying.take_done() {
-            shipper.copied(run, index, bytes);
+
+        tell(backup.member.id, told.as_ref(), &mark);
+        told = Some(mark);
+        let Turn { proposal, is_behind } = shipper.turn(now, &view, reopened(&mut depot, &url));
+        if let Some(operation) = proposal {
+            // One that gets lost is followed by another.
+            let backend = backup.backend.clone();
+            runtime.spawn(async move { backend.propose(None, operation).await });
         }
-        copying.tend(parts, runtime, order, shipper.wants_base(), shipper.uploads());
-        if !is_behind {
-            std::thread::sleep(TURN_INTERVAL);
+        chores.tend(backup, runtime, &mut shipper, now);
+        if is_behind {
+            pause = Duration::ZERO;
         }
     }
 }
 
-/// This member's place in the order in which members take over, and whether the one that uploads is out or cannot be reached.
-fn surroundings(parts: &Parts, mark: &BackupMark) -> (u64, bool) {
-    let own_id = parts.backend.identity().member_id;
-    let leader = parts.backend.status().leader;
-    let members = parts.backend.reader().members();
+fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
+    let (own_id, leader, members) =
+        (backup.member.id, backup.backend.status().leader, backup.backend.reader().members());
     let place = |id: u64| (id == leader, id);
-    let rank = members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64;
     let is_there = members.iter().any(|member| member.id == mark.member);
-    let is_gone = mark.member != own_id && (!is_there || parts.peers.active_since(mark.member).is_none());
-    (rank, is_gone)
+    Now {
+        ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+        unix_s: unix_s(&backup.backend),
+        rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
+        is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),
+    }
 }
 
-fn tell(own_id: u64, before: &BackupMark, mark: &BackupMark) {
+/// Logs how a mark differs from the one before.
+fn tell(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
     let member = format!("{:x}", mark.member);
-    if before.member != mark.member && mark.member == own_id {
+    if before.is_none_or(|before| before.member != mark.member) && mark.member == own_id {
         tracing::info!(index = mark.index, "this member uploads the backup from here on");
     }
-    match (before.problem.is_empty(), mark.problem.is_empty()) {
+    if before.is_none_or(|before| !before.is_superseded) && mark.is_superseded {
+        tracing::error!(
+            "another cluster writes to the backup, so this one uploads nothing; see `quorate ctl backup status`"
+        );
+    }
+    if before.is_some_and(|before| before.lost_unix_s != mark.lost_unix_s) {
+        tracing::warn!("parts of the backup are missing or damaged; `quorate backup list` shows what can be restored");
+    }
+    match (before.is_none_or(|before| before.problem.is_empty()), mark.problem.is_empty()) {
         (true, false) => tracing::warn!(
             member,
             error = mark.problem.as_str(),
@@ -127,9 +169,4 @@ fn tell(own_id: u64, before: &BackupMark, mark: &BackupMark) {
         (false, true) => tracing::info!(member, index = mark.index, "the backup is uploaded again"),
         _ => {}
     }
-}
-
-/// For `quorate ctl backup start`: whether the place takes what is written there, as far as this member can say.
-pub(crate) fn try_out(url: &str) -> Result<(), DepotError> {
-    open(url, Purpose::Upload)?.list("").map(drop)
 }

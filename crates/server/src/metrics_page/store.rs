@@ -7,7 +7,6 @@ use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use ring::digest::{SHA256, digest};
-use std::time::Instant;
 
 pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     let stats = surface.backend.reader().stats();
@@ -84,16 +83,15 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     let reader = surface.backend.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
-    let waiting_s = backup.running().filter(|_| !backup.is_up_to_date()).map_or(0, |(order, mark)| {
-        let now_s = surface.backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000;
-        u64::try_from(now_s - mark.unix_s.max(order.unix_s)).unwrap_or(0)
-    });
+    let health = crate::backup::health(&surface.backend, &backup);
     out.gauge("quorate_backup_running", "1 while the cluster is backed up continuously.")
         .show(u64::from(mark.is_some()));
     out.gauge("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.")
-        .show(waiting_s);
-    out.gauge("quorate_backup_problem", "1 while the backup cannot be uploaded.")
-        .show(u64::from(mark.is_some_and(|mark| !mark.problem.is_empty())));
+        .show(health.waiting_s.unsigned_abs());
+    out.gauge("quorate_backup_problem", "1 while the newest changes cannot be restored from the backup.")
+        .show(u64::from(health.problem.is_some()));
+    out.gauge("quorate_backup_warnings", "Failures of the backup that put no new change at risk, and recent losses.")
+        .show(health.warnings.len() as u64);
     out.gauge("quorate_quarantined", "1 while this member serves nobody because its data is not to be trusted.")
         .show(u64::from(reader.is_quarantined()));
     out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")

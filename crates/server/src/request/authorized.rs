@@ -77,6 +77,10 @@ impl Authorized {
         &self.request.gate.peers
     }
 
+    pub(crate) fn backup(&self) -> &crate::backup::Backup {
+        &self.gate().backup
+    }
+
     pub(crate) fn authenticator(&self) -> &Authenticator {
         &self.request.gate.authenticator
     }

@@ -29,6 +29,7 @@ pub(crate) use slow::tell_if_slow_range;
 pub(crate) use v2::V2Request;
 
 use crate::auth::{Authenticator, Credentials};
+use crate::backup::Backup;
 use fair_queue::FairQueue;
 use http::HeaderMap;
 use http::header::HeaderValue;
@@ -70,8 +71,6 @@ pub(crate) struct Settings {
     pub(crate) strict_reconfig: bool,
     /// `--max-learners`.
     pub(crate) learners_max: u32,
-    /// Whether a backup that is ordered here is encrypted.
-    pub(crate) encrypts_backups: bool,
     /// How many threads serve clients.
     pub(crate) client_threads: usize,
 }
@@ -80,6 +79,7 @@ pub(crate) struct Settings {
 pub(crate) struct Gate {
     backend: Backend,
     peers: Transport,
+    backup: Arc<Backup>,
     authenticator: Authenticator,
     tracer: Option<Arc<Tracer>>,
     space: space::Space,
@@ -101,6 +101,7 @@ impl Gate {
     pub(crate) fn new(
         backend: Backend,
         peers: Transport,
+        backup: Arc<Backup>,
         authenticator: Authenticator,
         metrics: Arc<Metrics>,
         tracer: Option<Arc<Tracer>>,
@@ -110,6 +111,7 @@ impl Gate {
         Self {
             backend,
             peers,
+            backup,
             authenticator,
             tracer,
             space: space::Space::default(),

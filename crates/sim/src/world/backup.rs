@@ -8,14 +8,15 @@ use crate::history::Violation;
 use crate::plant::Plant;
 use crate::random::Random;
 use quorate_backup::base;
-use quorate_backup::catalog::{Target, plan, runs};
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Target, Wish};
 use quorate_backup::depot::Depot;
 use quorate_backup::memory_depot::{Fault, MemoryDepot};
-use quorate_backup::names::{BaseName, Name, folder};
 use quorate_backup::piece::Press;
-use quorate_backup::restore::Source;
-use quorate_backup::ship::Now;
+use quorate_backup::restore::{ReadError, Source};
+use quorate_backup::ship::{Member, Now, Shipper};
 use quorate_node::api::Input;
+use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, Command, TimeMark};
 use quorate_store::revlog::RevLogConfig;
@@ -30,6 +31,8 @@ const NAME: &str = "backup";
 const LAPSE: u64 = 100;
 /// What a member holds of its log for the backup.
 const HELD_BYTES_MAX: u64 = 1 << 20;
+/// In half of the runs, an object is removed or cut once in so many ticks of a member.
+const TAMPERING_TICKS: u64 = 300;
 /// Moments that are restored at the end of a run.
 const RESTORED: usize = 3;
 const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 16 << 10, buffer_bytes: 1 << 10 };
@@ -39,12 +42,29 @@ pub(super) struct Backups {
     depot: MemoryDepot,
     random: Random,
     run: u64,
+    /// Whether objects were removed or cut behind the members' backs.
+    is_tampered_with: bool,
 }
 
 impl Backups {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed ^ 0x6261_636b_0000_0000);
-        Self { depot: MemoryDepot::default(), random, run: seed + 1 }
+        Self { depot: MemoryDepot::default(), random, run: seed + 1, is_tampered_with: false }
+    }
+
+    fn tamper(&mut self) {
+        let listed = self.depot.list("").expect("it lists");
+        if listed.is_empty() {
+            return;
+        }
+        let name = self.random.pick(&listed.iter().map(|object| &object.name).collect::<Vec<_>>()).to_string();
+        let cut = self
+            .depot
+            .contents(&name)
+            .filter(|_| self.random.below(2) == 0)
+            .map(|bytes| bytes.slice(..bytes.len() / 2));
+        self.depot.overwrite(&name, cut);
+        self.is_tampered_with = true;
     }
 }
 
@@ -66,6 +86,9 @@ impl World {
             _ => Fault::None,
         };
         self.backups.depot.fail(fault);
+        if is_failing && self.backups.run % 2 == 1 && self.backups.random.below(TAMPERING_TICKS) == 0 {
+            self.backups.tamper();
+        }
         let depot = self.backups.depot.clone();
         let ms = self.machines[member].clock_ms(self.now_us) * LAPSE;
         let ships_all = self.options.plant == Some(Plant::UploadUncommitted);
@@ -77,30 +100,33 @@ impl World {
             return self.tell(member, command(Operation::BackupOrder(Box::new(order))));
         }
         if leads && process.reader.revision() > process.reader.marked_revision() {
-            self.tell(member, command(Operation::TimeMark(TimeMark { unix_s, revision: 0 })));
+            self.tell(member, command(Operation::TimeMark(TimeMark { unix_s, ..TimeMark::default() })));
         }
+        let (seed, Some((order, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };
+        let order = order.clone();
         let process = self.process(member);
         if ships_all {
-            view.applied_index = process.node.status().last_index;
+            view.applied.index = process.node.status().last_index;
         }
+        let shipper = process.shipper.get_or_insert_with(|| {
+            let own = Member { id: member as u64 + 1, name: String::new(), cluster_id: 1, home: 1, key: None };
+            Shipper::new(
+                own,
+                order.clone(),
+                LogReader::new(process.log_disk.clone(), "wal"),
+                StdRng::seed_from_u64(seed),
+            )
+        });
+
         let now = Now { ms, unix_s, rank: member as u64, is_uploader_gone: false };
-        // A disk that fails here fails the member, too, where it matters.
-        let mark = process.shipper.turn(now, &view, &depot).ok().and_then(|turn| turn.mark);
-        if process.shipper.wants_base()
-            && let Some((order, _)) = view.running()
-        {
-            let moment = process.applier.store.moment();
-            let checkpoint = moment.checkpoint();
-            let (index, run) = (checkpoint.applied_index, order.run);
-            let name = Name::Base(BaseName { index, revision: checkpoint.revision, unix_s });
-            let press = &mut Press { key: None, random: StdRng::seed_from_u64(index) };
-            let upload = depot.begin(&name.path(&folder(order))).expect("it begins");
-            if let Ok(bytes) = base::write(&moment, run, unix_s, press, upload) {
-                process.shipper.copied(run, index, bytes);
-            }
+        let proposal = shipper.turn(now, &view, &depot).proposal;
+        if shipper.wants_copy(now) {
+            let press = &mut Press { key: None, random: StdRng::seed_from_u64(seed) };
+            let written = base::write(&depot, &order, 1, &process.applier.store.moment(), unix_s, press);
+            shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
-        if let Some(mark) = mark {
-            self.tell(member, command(Operation::BackupMark(Box::new(mark))));
+        if let Some(operation) = proposal {
+            self.tell(member, command(operation));
         }
     }
 
@@ -110,20 +136,27 @@ impl World {
         view.running().map(|(_, mark)| (mark.index + 1, HELD_BYTES_MAX))
     }
 
-    /// Restores some of what the depot promises.
+    /// Restores some of what the depot and the members promise.
     pub(super) fn judge_backup(&mut self) -> Result<(), Violation> {
         self.backups.depot.fail(Fault::None);
-        let listed = self.backups.depot.list("").expect("it lists");
-        let Some(run) = runs(&listed).pop() else { return Ok(()) };
-        let stretches = run.stretches();
+        let runs = survey(&self.backups.depot).expect("it lists");
+        let Some(run) = runs.last() else { return Ok(()) };
+        let stretches = run.sound().stretches();
         self.counts.backup_gaps += stretches.len().saturating_sub(1) as u64;
-        let marked = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let marked = marked.filter_map(|process| process.reader.backup().state.mark);
-        let marked = marked.filter(|mark| mark.base_index > 0).map(|mark| mark.index).max().unwrap_or(0);
-        if !stretches.is_empty() {
-            let reached = self.restore(&listed, Target::End)?;
-            if reached < marked {
-                let what = format!("entry {marked} was said to be uploaded, and the backup leads to {reached}");
+
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        let marks = processes.filter_map(|process| process.reader.backup().state.mark);
+        let Some(mark) = marks.max_by_key(|mark| (mark.sequence, mark.index)) else { return Ok(()) };
+        if mark.is_superseded {
+            return Err(Violation::new(NAME, "the cluster takes its own backup for another's".to_owned()));
+        }
+
+        // A run is too short for the members to notice all tampering, but no restore may give a wrong store.
+        let is_promised = !self.backups.is_tampered_with;
+        if mark.proven.is_some() && mark.problem.is_empty() {
+            let reached = self.restore(&runs, Target::End, is_promised)?;
+            if is_promised && reached < mark.index {
+                let what = format!("entry {} was said to be uploaded, and the backup leads to {reached}", mark.index);
                 return Err(Violation::new(NAME, what));
             }
         }
@@ -131,18 +164,27 @@ impl World {
             let stretch = *self.backups.random.pick(&stretches);
             let span = (stretch.revision - stretch.from.revision) as u64;
             let revision = stretch.from.revision + self.backups.random.below(span + 1) as i64;
-            self.restore(&listed, Target::Revision(revision))?;
+            self.restore(&runs, Target::Revision(revision), is_promised)?;
         }
         Ok(())
     }
 
-    /// Restores a moment, and compares it with what the members had behind the same entry.
-    fn restore(&mut self, listed: &[quorate_backup::depot::Listed], target: Target) -> Result<u64, Violation> {
+    /// Restores a moment, and compares it with what the members had behind the same entry. Returns that entry, or 0 after a refusal.
+    fn restore(&mut self, runs: &[Run], target: Target, is_promised: bool) -> Result<u64, Violation> {
         let failed = |what: String| Violation::new(NAME, format!("{target:?}: {what}"));
-        let source = Source::new(&self.backups.depot, None, plan(listed, "", target).map_err(failed)?);
-        let restored =
-            source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {});
-        let (store, _) = restored.map_err(|error| failed(error.to_string()))?;
+        let refused = |reason: String| if is_promised { Err(failed(reason)) } else { Ok(0) };
+        let plan = match Wish::new(target, 0).plan(runs) {
+            Ok(plan) => plan,
+            Err(reason) => return refused(reason),
+        };
+        let source = Source::new(&self.backups.depot, None, &plan);
+        let store =
+            match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
+                Ok((store, _)) => store,
+                Err(error @ ReadError::Object { .. }) => return refused(error.to_string()),
+                Err(error) => return Err(failed(error.to_string())),
+            };
+
         let stats = store.reader().stats();
         let expected = self.log.revision_at(stats.applied_index);
         let is_whole_entry = stats.revision == expected;

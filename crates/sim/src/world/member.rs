@@ -16,19 +16,18 @@ use quorate_node::Node;
 use quorate_node::addresses::Addresses;
 use quorate_node::api::{Input, NodeConfig, NodeStatus, Persist};
 use quorate_node::apply::{Applier, Task};
-use quorate_node::wal::{Identity, LogReader, Wal, WalConfig};
+use quorate_node::wal::{Identity, Wal, WalConfig};
 use quorate_proto::etcdserverpb::{Member, RangeRequest};
 use quorate_proto::quoratepb::ConfState;
 use quorate_store::auth::AuthView;
 use quorate_store::checkpoint::CheckpointWriting;
+use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
 use quorate_store::home::Received;
 use quorate_store::reader::StoreReader;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, BuiltSnapshot, Store, StoreConfig};
 use quorate_testing::{Loss, MemoryDisk};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -75,7 +74,9 @@ pub(super) struct Process {
     /// Where the other members are reached, as far as this one knows.
     pub(super) ways: BTreeMap<u64, Addresses<String>>,
     /// Its part in the backup.
-    pub(super) shipper: Shipper,
+    pub(super) shipper: Option<Shipper>,
+    /// Where its log lies.
+    pub(super) log_disk: Arc<dyn Disk>,
     /// Users and roles when the process started, if it is to look at no others.
     accounts_at_start: Option<Arc<AuthView>>,
 }
@@ -174,7 +175,7 @@ impl World {
             },
         };
         let open = if self.options.integrity { Store::open_to_repair } else { Store::open };
-        let shipper = Shipper::new(id, LogReader::new(disk.clone(), "wal"), None, StdRng::seed_from_u64(id));
+        let log_disk = disk.clone();
         let mut store = open(disk.clone(), "store", store_config, bootstrap(scenario.members, machine.table.as_ref()))?;
         let damaged_files = store.repair_files()?.len();
         let position = store.position();
@@ -230,7 +231,8 @@ impl World {
             incoming: None,
             ticks: 0,
             ways: BTreeMap::new(),
-            shipper,
+            shipper: None,
+            log_disk,
             accounts_at_start,
         })
     }

@@ -110,6 +110,8 @@ impl<'a> Act<'a> {
             | Operation::DigestReport(_)
             | Operation::TimeMark(_)
             | Operation::BackupOrder(_)
+            | Operation::BackupTrial(_)
+            | Operation::BackupReport(_)
             | Operation::BackupMark(_) => Self::Members,
             Operation::AuthEnable(_)
             | Operation::AuthDisable(_)

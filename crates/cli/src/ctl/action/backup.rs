@@ -2,14 +2,22 @@
 //!
 //! Not here: restoring (`quorate backup`). The invariant: what is shown is what the members agree on.
 
+use quorate_backup::choice::time;
+use quorate_backup::{key, names, retention};
 use quorate_proto::quoratepb::backup_request::Action;
-use quorate_proto::quoratepb::{BackupOrder, BackupRequest, BackupResponse, BackupRetention, BackupState};
-use quorate_text::{Moment, duration_text};
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest, BackupResponse};
+use quorate_store::times::after;
+use quorate_text::{counted, duration_text};
 use std::time::Duration;
+use tokio::time::Instant;
 
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
+use crate::retention::{Given, describe};
+
+/// How long `start` and `stop` may take, unless a time was set. Both wait for the storage.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// `backup start`
 pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
@@ -18,107 +26,170 @@ pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
         [url] => url.clone(),
         _ => return Err(Failure::arguments("backup start takes one URL")),
     };
-    let seconds = |name| i64::try_from(run.values.duration(name).as_secs()).unwrap_or(i64::MAX);
-    let is_given = ["keep", "keep-hourly", "keep-daily"].iter().any(|name| run.values.is_given(name));
-    let retention = is_given.then(|| BackupRetention {
-        all_s: seconds("keep"),
-        hourly_s: seconds("keep-hourly"),
-        daily_s: seconds("keep-daily"),
-    });
-    ask(run, BackupRequest { action: Action::Start as i32, url, retention }).await
+    let given = Given::read(&run.values).map_err(Failure::arguments)?;
+    let unencrypted = run.values.is_set("unencrypted");
+    ask(run, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(given)).await
 }
 
 /// `backup stop`
 pub(crate) async fn stop(run: Invocation) -> Result<(), Failure> {
-    ask(run, BackupRequest { action: Action::Stop as i32, ..BackupRequest::default() }).await
+    ask(run, BackupRequest { action: Action::Stop as i32, ..BackupRequest::default() }, None).await
 }
 
 /// `backup status`
 pub(crate) async fn status(run: Invocation) -> Result<(), Failure> {
-    ask(run, BackupRequest::default()).await
+    ask(run, BackupRequest::default(), None).await
 }
 
-async fn ask(mut run: Invocation, request: BackupRequest) -> Result<(), Failure> {
-    if request.action() != Action::Start && !run.words().is_empty() {
+async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Given>) -> Result<(), Failure> {
+    let action = request.action();
+    if action != Action::Start && !run.words().is_empty() {
         return Err(Failure::arguments("this command takes no arguments"));
     }
     let (mut client, _) = run.client().await?;
-    let reply = client.ask(request).await?;
-    write_out(told(&reply).as_bytes())?;
+
+    // The status also shows soon whether anybody answers at all.
+    let mut reply = client.ask(BackupRequest::default()).await?;
+    if action != Action::Status {
+        let kept = reply.state.and_then(|state| state.order?.retention).unwrap_or(retention::DEFAULT);
+        request.retention = given.filter(|given| !given.is_empty()).map(|given| given.over(kept));
+        let is_limited = run.values.is_given("command-timeout");
+        let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + ORDER_TIMEOUT) };
+        reply = client.call(request, deadline).await?;
+    }
+
+    write_out(told(&reply, action).as_bytes())?;
     match reply.state.and_then(|state| state.mark) {
-        Some(mark) if !mark.problem.is_empty() => {
-            let message = format!("cannot upload: {}; the members keep the log and try again", mark.problem);
-            Err(Failure::failed(message))
-        }
+        Some(mark) if !mark.problem.is_empty() => Err(Failure::failed(mark.problem)),
         _ => Ok(()),
     }
 }
 
-fn time(unix_s: i64) -> String {
-    Moment::of_unix_s(unix_s).to_seconds()
-}
-
-fn told(reply: &BackupResponse) -> String {
-    let BackupState { order, mark } = reply.state.clone().unwrap_or_default();
-    let (order, mark) = (order.unwrap_or_default(), mark.unwrap_or_default());
-    let BackupOrder { url, run, unix_s, encrypted, .. } = order;
-    if url.is_empty() {
+fn told(reply: &BackupResponse, action: Action) -> String {
+    let state = reply.state.clone().unwrap_or_default();
+    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
+    if order.url.is_empty() {
         return "There is no backup: `quorate ctl backup start URL` begins one.\n".to_owned();
     }
-    let seal = if encrypted { ", encrypted" } else { "" };
-    let state = if run == 0 { "stopped".to_owned() } else { format!("running since {}{seal}", time(unix_s)) };
-    let mut text = format!("Backup to {url}: {state}\n");
+
+    let mut lines = settings(&order, &mark);
     if mark.revision > 0 {
-        text.push_str(&format!(
-            "Uploaded: revision {} of {}, by member {:x}\n",
+        lines.push(format!(
+            "Uploaded: revision {} of {}, by member {:x}",
             mark.revision,
-            time(mark.unix_s),
+            time(after(mark.unix_s)),
             mark.member
         ));
     }
-    if run == 0 {
-        return text;
+    if order.run != 0 && action == Action::Status {
+        lines.extend(progress(reply, &mark));
     }
-    if mark.base_index == 0 {
-        text.push_str("Nothing can be restored yet: the first copy of the store is being uploaded.\n");
+    lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
+    lines.iter().flat_map(|line| [line, "\n"]).collect()
+}
+
+/// What was ordered.
+fn settings(order: &BackupOrder, mark: &BackupMark) -> Vec<String> {
+    if order.run == 0 {
+        return vec![format!("Backup to {}: stopped", order.url)];
     }
-    if reply.waiting_entries > 0 && mark.unix_s > 0 {
-        let age = Duration::from_secs(u64::try_from(reply.unix_s - mark.unix_s).unwrap_or(0));
-        let entries = quorate_text::counted(reply.waiting_entries, "change");
-        text.push_str(&format!("Not uploaded yet: up to {entries} of the last {}\n", duration_text(age)));
-    } else if mark.revision > 0 {
-        text.push_str("Everything is uploaded.\n");
+    let seal = match (order.encrypted, order.key_id) {
+        (false, _) => "not encrypted".to_owned(),
+        (true, 0) => "encrypted".to_owned(),
+        (true, key_id) => format!("encrypted with {}", key::describe(key_id)),
+    };
+    let mut lines = vec![
+        format!("Backup to {}: running since {}, {seal}", order.url, time(order.unix_s)),
+        format!("Order: {}", names::folder(order)),
+        format!("Kept: {}", describe(order.retention.unwrap_or(retention::DEFAULT))),
+    ];
+
+    let others: Vec<String> =
+        mark.key_ids.iter().filter(|&&id| id != order.key_id).map(|&id| key::describe(id)).collect();
+    if !others.is_empty() {
+        lines.push(format!("Kept moments also need: {}", others.join(", ")));
     }
-    text
+    lines
+}
+
+/// What can be restored, and what is still on its way.
+fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
+    if mark.is_superseded {
+        return Vec::new();
+    }
+    // An uploader of release 0.2.0 reads nothing back.
+    if mark.base_index == 0 || mark.proven.is_none() && mark.checked_unix_s != 0 {
+        return vec!["Nothing can be restored yet: a copy of the store is needed first.".to_owned()];
+    }
+
+    let read_back = mark.proven.filter(|_| mark.problem.is_empty()).map(|copy| {
+        let (since, checked) = (time(after(copy.unix_s)), time(mark.checked_unix_s));
+        format!("Can be restored: any moment since {since} (revision {}); checked at {checked}", copy.revision)
+    });
+    let waiting = if reply.waiting_entries > 0 {
+        let age = Duration::from_secs(u64::try_from(reply.unix_s - reply.waiting_since_unix_s).unwrap_or(0).max(1));
+        Some(format!(
+            "Not uploaded yet: up to {} of the last {}",
+            counted(reply.waiting_entries, "change"),
+            duration_text(age)
+        ))
+    } else {
+        mark.problem.is_empty().then(|| "Everything is uploaded.".to_owned())
+    };
+    read_back.into_iter().chain(waiting).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::BackupMark;
+    use quorate_proto::quoratepb::{BackupCopy, BackupState};
 
     #[test]
     fn the_state_is_told_in_words() {
-        let order = BackupOrder { url: "/backup".to_owned(), run: 5, unix_s: 60, ..BackupOrder::default() };
-        let mark = BackupMark { run: 5, member: 0xab, revision: 7, unix_s: 90, base_index: 3, ..BackupMark::default() };
-        let reply = |order: &BackupOrder, mark: &BackupMark, waiting_entries| BackupResponse {
-            state: Some(BackupState { order: Some(order.clone()), mark: Some(mark.clone()) }),
-            waiting_entries,
-            waiting_since_unix_s: 90,
-            unix_s: 95,
+        let order = BackupOrder {
+            url: "/backup".to_owned(),
+            run: 5,
+            unix_s: 60,
+            encrypted: true,
+            key_id: 2,
+            ..BackupOrder::default()
         };
-        let uploaded = "Uploaded: revision 7 of 1970-01-01T00:01:30Z, by member ab\n";
-        let running = "Backup to /backup: running since 1970-01-01T00:01:00Z\n";
-        assert_eq!(told(&reply(&order, &mark, 0)), format!("{running}{uploaded}Everything is uploaded.\n"));
-        let waiting = told(&reply(&order, &mark, 1));
-        assert_eq!(waiting, format!("{running}{uploaded}Not uploaded yet: up to 1 change of the last 5s\n"));
-        let begun = told(&reply(&order, &BackupMark::default(), 4));
+        let mark = BackupMark {
+            member: 0xab,
+            revision: 7,
+            unix_s: 90,
+            base_index: 3,
+            checked_unix_s: 92,
+            proven: Some(BackupCopy { index: 3, revision: 2, unix_s: 61 }),
+            key_ids: vec![1, 2],
+            ..BackupMark::default()
+        };
+        let status = |mark: BackupMark, waiting_entries| {
+            let state = Some(BackupState { order: Some(order.clone()), mark: Some(mark), ..BackupState::default() });
+            told(
+                &BackupResponse { state, waiting_entries, waiting_since_unix_s: 90, unix_s: 95, warnings: Vec::new() },
+                Action::Status,
+            )
+        };
+
         assert_eq!(
-            begun,
-            format!("{running}Nothing can be restored yet: the first copy of the store is being uploaded.\n")
+            status(mark.clone(), 0),
+            "Backup to /backup: running since 1970-01-01T00:01:00Z, encrypted with key 0000000000000002
+Order: 1970-01-01T00-01-00.000-0000000000000005
+Kept: everything for 168h, each hour for 720h, each day for 8760h
+Kept moments also need: key 0000000000000001
+Uploaded: revision 7 of 1970-01-01T00:01:31Z, by member ab
+Can be restored: any moment since 1970-01-01T00:01:02Z (revision 2); checked at 1970-01-01T00:01:32Z
+Everything is uploaded.
+"
         );
-        let stopped = BackupOrder { run: 0, ..order };
-        assert_eq!(told(&reply(&stopped, &mark, 9)), format!("Backup to /backup: stopped\n{uploaded}"));
-        assert!(told(&BackupResponse::default()).starts_with("There is no backup"));
+        assert!(status(mark.clone(), 1).ends_with("Not uploaded yet: up to 1 change of the last 5s\n"));
+        for unsafe_mark in
+            [BackupMark { proven: None, ..mark.clone() }, BackupMark { problem: "no".to_owned(), ..mark }]
+        {
+            let text = status(unsafe_mark, 0);
+            assert!(!text.contains("Everything is uploaded") && !text.contains("Can be restored"), "{text}");
+        }
+        assert!(told(&BackupResponse::default(), Action::Status).starts_with("There is no backup"));
     }
 }

@@ -202,7 +202,7 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
 
 /// What follows etcd's version where people read it: the release, if the server is ours.
 async fn release(settings: &Arc<Settings>, endpoint: &str) -> String {
-    match ask(settings, endpoint, MomentQuestion { unix_s: 0, release: true }).await {
+    match ask(settings, endpoint, MomentQuestion { release: true, ..Default::default() }).await {
         Ok(MomentAnswer { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
         _ => String::new(),
     }

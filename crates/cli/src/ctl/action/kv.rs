@@ -19,7 +19,7 @@ use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::print::{Format, Printer, Reply};
 use crate::point::Point;
 use crate::restored::Restored;
-use quorate_backup::catalog::Target;
+use quorate_backup::choice::Target;
 use quorate_text::flags::Values;
 use quorate_text::word;
 use quorate_text::{parse_int, quote};
@@ -49,7 +49,8 @@ async fn get_from_backup(mut run: Invocation, at: Option<Point>) -> Result<(), F
     let request = range_request(&run.values)?;
     let at = at.or_else(|| (request.revision > 0).then_some(Point::Revision(request.revision)));
     let printer = printer(&*run.settings()?);
-    let (restored, _) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
+    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
+    outcome.tell_notes();
     let reply = restored.range(&pb::RangeRequest { revision: 0, ..request }).map_err(anyhow::Error::from)?;
     print_range(&run, printer, &reply)
 }

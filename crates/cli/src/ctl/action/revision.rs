@@ -10,6 +10,7 @@ use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
 use crate::point::{Point, unix_s};
+use quorate_backup::choice::time;
 use quorate_text::Moment;
 
 /// `revision`
@@ -52,13 +53,22 @@ pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
     Ok(client.ask(any).await?.header.unwrap_or_default().revision)
 }
 
+/// The first time at which the cluster had a revision, if it knows.
+pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
+    let answer = client.ask(MomentQuestion { revision, ..Default::default() }).await.ok()?;
+    Some(answer.unix_s).filter(|&unix_s| unix_s != 0)
+}
+
 async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
-    let MomentAnswer { revision, oldest_unix_s, .. } = client.ask(MomentQuestion { unix_s, release: false }).await?;
-    let message = match (revision, oldest_unix_s) {
-        (1.., _) => return Ok(revision),
-        (_, 1..) => {
-            let oldest = Moment::of_unix_s(oldest_unix_s).for_line();
-            format!("the oldest revision whose time is known is from {oldest}")
+    let message = match client.ask(MomentQuestion { unix_s, ..Default::default() }).await? {
+        MomentAnswer { revision: revision @ 1.., .. } => return Ok(revision),
+        MomentAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
+            "the cluster has thinned out its notes of that time. Say {} or {}, or use a backup (--backup=URL)",
+            time(earlier),
+            time(later)
+        ),
+        MomentAnswer { oldest_unix_s: oldest @ 1.., .. } => {
+            format!("the oldest revision whose time is known is from {}", Moment::of_unix_s(oldest).for_line())
         }
         _ => "the server does not know when its revisions were written".to_owned(),
     };

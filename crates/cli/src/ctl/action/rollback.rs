@@ -14,12 +14,14 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::make_mirror::{is_too_much, put_or_delete};
 use super::pages::Pages;
-use super::revision::{point, revision_of};
+use super::revision::{point, revision_of, time_of};
 use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::print::write_out;
+use crate::point::{Point, now_s};
 use crate::restored::Restored;
+use quorate_backup::choice::time;
 use quorate_text::{counted, quote, word};
 
 /// Bytes of keys and values in one transaction, unless one key has more: servers take a little more by default.
@@ -34,14 +36,8 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
     let (point, is_trial) = (point(run.values.text("to"))?, run.values.is_set("dry-run"));
     let (mut client, _) = run.client().await?;
     let (revision, mut former) = match run.values.text("backup") {
-        "" => {
-            let revision = revision_of(point, &mut client).await?;
-            (revision, Former::Kept(Pages::new(&prefix, revision)))
-        }
-        _ => {
-            let (restored, reached) = Restored::at(point.into(), &run.values).await?;
-            (reached.revision, Former::Restored(Pages::new(&prefix, 0), Box::new(restored)))
-        }
+        "" => kept(&mut client, &prefix, point).await?,
+        _ => restored(&run, &prefix, point).await?,
     };
     let difference = Difference::read(&mut client, &prefix, &mut former).await?;
     let lines: String = difference.changes.iter().map(Change::line).collect();
@@ -56,26 +52,56 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
     if is_trial || total == 0 {
         return Ok(());
     }
-    let written = Writing::default().write(&difference.changes, async |request| client.call(request, None).await).await;
-    let Writing { count, revisions, overtaken } = &written.0;
-    write_out(
-        format!(
-            "Rolled back {} in {}.\n",
-            counted(*count as u64, "key"),
-            counted(revisions.len() as u64, "transaction")
-        )
-        .as_bytes(),
-    )?;
-    if let Err(error) = written.1 {
+    let (mut writing, mut written) =
+        Writing::default().write(&difference.changes, async |request| client.call(request, None).await).await;
+    if written.is_ok() {
+        written = writing.write_large(&mut client).await;
+    }
+
+    let (keys, transactions) =
+        (counted(writing.count as u64, "key"), counted(writing.revisions.len() as u64, "transaction"));
+    write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
+    if let Err(error) = written {
         let message = format!("{error}; the rest was not written: look at it with --dry-run, and try again");
         return Err(Failure::failed(message));
     }
-    if overtaken.is_empty() {
-        return Ok(());
+    let reasons = [
+        ("another client changed in the meantime", &writing.overtaken),
+        ("above the members' --max-request-bytes", &writing.refused),
+    ];
+    let named = |(reason, keys): (&str, &Vec<Bytes>)| {
+        let names: Vec<String> = keys.iter().map(|key| quote(key)).collect();
+        (!names.is_empty()).then(|| format!("{reason}, so not written: {}", names.join(", ")))
+    };
+    let failures: Vec<String> = reasons.into_iter().filter_map(named).collect();
+    if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
+}
+
+/// The revision of a point, and the keys that the cluster had then.
+async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, Former), Failure> {
+    let revision = revision_of(point, client).await?;
+    let unix_s = match point {
+        Point::Time { unix_s } => Some(unix_s.min(now_s())),
+        Point::Revision(_) => time_of(client, revision).await,
+    };
+    let header = client.ask(pb::StatusRequest {}).await.ok().and_then(|status| status.header);
+
+    let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", time(unix_s)));
+    let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
+    eprintln!("The values are those of revision {revision}{when}{whose}.");
+    Ok((revision, Former::Kept(Pages::new(prefix, revision))))
+}
+
+/// The same from a backup. A rollback deletes what a moment lacks, so the moment must be the wanted one.
+async fn restored(run: &Invocation, prefix: &[u8], point: Point) -> Result<(i64, Former), Failure> {
+    let (restored, outcome) = Restored::at(point.into(), &run.values).await?;
+    if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.doubt) {
+        return Err(Failure::failed(format!("{doubt} Say an earlier time, or --to={}", outcome.reached.revision)));
     }
-    let names: Vec<String> = overtaken.iter().map(|key| quote(key)).collect();
-    let message = format!("another client changed in the meantime, so not written: {}", names.join(", "));
-    Err(Failure::failed(message))
+
+    outcome.tell_notes();
+    eprintln!("The values are those of {}.", outcome.moment());
+    Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
 }
 
 /// One key that is not what it was.
@@ -210,6 +236,10 @@ struct Writing {
     revisions: BTreeSet<i64>,
     /// Keys that somebody changed since they were compared.
     overtaken: Vec<Bytes>,
+    /// Changes that are too large for a transaction.
+    large: Vec<Change>,
+    /// Keys that are too large even for a put.
+    refused: Vec<Bytes>,
 }
 
 impl Writing {
@@ -237,13 +267,49 @@ impl Writing {
                     self.overtaken.push(batch[0].key.clone());
                     continue;
                 }
-                Err(error) if batch.len() == 1 || !is_too_much(&error) => return (self, Err(error)),
+                Err(error) if !is_too_much(&error) => return (self, Err(error)),
+                Err(_) if batch.len() == 1 => {
+                    self.large.push(batch[0].clone());
+                    continue;
+                }
                 _ => {}
             }
             let (first, rest) = batch.split_at(batch.len() / 2);
             waiting.extend([rest, first]);
         }
         (self, Ok(()))
+    }
+
+    /// Writes values of the largest size, beside which no comparison fits. Each key is compared just before its put.
+    async fn write_large(&mut self, client: &mut Client) -> Result<(), CallError> {
+        for change in mem::take(&mut self.large) {
+            let read = pb::RangeRequest { key: change.key.clone(), keys_only: true, ..Default::default() };
+            if client.ask(read).await?.kvs.first().map_or(0, |kv| kv.mod_revision) != change.revision {
+                self.overtaken.push(change.key);
+                continue;
+            }
+
+            let key = change.key.clone();
+            let header = match change.former {
+                Some(value) => client
+                    .call(pb::PutRequest { key, value, ..Default::default() }, None)
+                    .await
+                    .map(|reply| reply.header),
+                None => client
+                    .call(pb::DeleteRangeRequest { key, ..Default::default() }, None)
+                    .await
+                    .map(|reply| reply.header),
+            };
+            match header {
+                Ok(header) => {
+                    self.count += 1;
+                    self.revisions.insert(header.unwrap_or_default().revision);
+                }
+                Err(error) if is_too_much(&error) => self.refused.push(change.key),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Action, CLUSTER, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{alarm, backup, downgrade, endpoint, import, snapshot, top};
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
+use crate::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use quorate_text::flags::{Flag, Hint, Kind};
 
 pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related commands").group(CLUSTER).children(&[
@@ -11,10 +12,11 @@ pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related command
     leaf("list", "Lists all alarms", &alarm::list).lesson("PROGRAM alarm list"),
 ]);
 
-const RETENTION: [Flag; 3] = [
-    Flag::new("keep", Kind::Duration, "How long every revision is kept").or("168h0m0s"),
-    Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept").or("720h0m0s"),
-    Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept").or("8760h0m0s"),
+const BACKUP_START_FLAGS: [Flag; 4] = [
+    KEEP,
+    KEEP_HOURLY,
+    KEEP_DAILY,
+    Flag::new("unencrypted", Kind::Bool, "Go on without encryption, after the members' key file was taken away"),
 ];
 
 pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the cluster up continuously", &[])
@@ -26,10 +28,12 @@ pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the 
             "Begins to upload every change to s3://, gs://, az:// or a folder that all members have",
             &backup::start,
         )
-        .flags(&RETENTION)
+        .flags(&BACKUP_START_FLAGS)
         .lesson("PROGRAM backup start s3://backups/prod\nPROGRAM backup start /mnt/backup --keep=24h"),
-        leaf("status", "Says what is uploaded", &backup::status).lesson("PROGRAM backup status"),
-        leaf("stop", "Ends the backup; what is uploaded stays", &backup::stop).lesson("PROGRAM backup stop"),
+        leaf("status", "Says what can be restored, and fails if the newest changes cannot", &backup::status)
+            .lesson("PROGRAM backup status"),
+        leaf("stop", "Uploads the last changes and ends the backup; what is uploaded stays", &backup::stop)
+            .lesson("PROGRAM backup stop"),
     ]);
 
 pub(super) const IMPORT: Command<Action> =

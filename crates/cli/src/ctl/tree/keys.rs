@@ -3,14 +3,15 @@
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{history, kv, maintenance, revision, rollback, txn, watch};
-use crate::restored::{BACKUP, KEY_FILE};
+use crate::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
 use quorate_text::flags::{Flag, Hint, Kind};
 
-/// With what etcdctl does not have: the first three.
+/// With what etcdctl does not have: the first four.
 const OWN_GET_FLAGS: &[Flag] = &[
     Flag::new("at", Kind::Text, "Read what was there at a time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
     BACKUP,
     KEY_FILE,
+    ORDER_OF_BACKUP,
     CONSISTENCY,
     Flag::new("order", Kind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)")
         .offering(Hint::OneOf(&["ASCEND", "DESCEND"])),
@@ -151,6 +152,7 @@ are keys on leases. `history` shows the revisions of a key. After a compaction o
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     BACKUP,
     KEY_FILE,
+    ORDER_OF_BACKUP,
 ])
 .lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
 

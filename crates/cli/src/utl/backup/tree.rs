@@ -1,10 +1,13 @@
 //! The commands of `quorate backup`, with their flags and texts.
 
-use super::{export, list, prune, restore, verify};
+use super::prune::prune;
+use super::verify::verify;
+use super::{export, list, restore};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use crate::restored::KEY_FILE;
+use crate::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use crate::utl::tree::{Action, BUMP_REVISION, MARK_COMPACTED, run};
 use quorate_text::flags::{Flag, Kind};
 
@@ -14,7 +17,7 @@ const TO: Flag =
 const FROM_ORDER: Flag = Flag::new(
     "order",
     Kind::Text,
-    "Beginning of an order's name, as `list` shows it, if several have such a moment (the newest one if none given)",
+    "Beginning of an order's name, as `list` shows it, if several clusters share the place",
 );
 
 const ACCEPT_DIFFERENCES: Flag = Flag::new(
@@ -54,14 +57,15 @@ pub(in crate::utl) static ROOT: Command<Action> = Command::parent(
         Command::leaf("list <url>", "Lists what can be restored", run(list)).lesson("PROGRAM list s3://backups/prod"),
         Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
             .flags(&[
-                Flag::new("keep", Kind::Duration, "How long every revision is kept").or("168h0m0s"),
-                Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept")
-                    .or("720h0m0s"),
-                Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept").or("8760h0m0s"),
+                KEEP,
+                KEEP_HOURLY,
+                KEEP_DAILY,
+                FROM_ORDER,
                 Flag::new("running", Kind::Text, "Beginning of the name of the order that members still carry out"),
                 Flag::new("dry-run", Kind::Bool, "Only say what would be removed"),
             ])
-            .long("The members do this by themselves, as `quorate ctl backup start` told them.")
+            .long("The members do this by themselves, as `quorate ctl backup start` told them. Times that are not given here stay \
+                 as they were told.")
             .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
         Command::leaf(
             "restore <url> --data-dir {output dir} [options]",
@@ -72,7 +76,7 @@ pub(in crate::utl) static ROOT: Command<Action> = Command::parent(
         .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
         Command::leaf(
             "verify <url>",
-            "Restores into a temporary directory, and compares with what the members had",
+            "Restores into a temporary directory, compares with what the members had, and reads all other objects",
             run(verify),
         )
         .flags(&[TO, FROM_ORDER, KEY_FILE])

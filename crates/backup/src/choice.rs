@@ -1,0 +1,288 @@
+//! Chooses the order and the copy that lead to a wanted moment, or says why there is none.
+//!
+//! Invariant: a plan never stands for another moment or another cluster than the wanted one without a [`Plan::doubt`].
+
+use crate::catalog::{Run, Stretch};
+use crate::manifest::SILENCE_S_MAX;
+use crate::names::{BaseName, Name};
+use quorate_text::Moment;
+use std::collections::BTreeSet;
+
+/// An order may go on for so long after the next one of its cluster has begun, s.
+const HAND_OVER_S_MAX: i64 = 5;
+
+/// The moment that is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The newest one.
+    End,
+    /// The last moment at which the store had this revision.
+    Revision(i64),
+    /// The beginning of this second since 1970.
+    Time(i64),
+}
+
+/// What is asked of a backup.
+#[derive(Clone, Debug)]
+pub struct Wish {
+    /// The moment.
+    pub target: Target,
+    /// The beginning of an order's name; empty: any.
+    pub order: String,
+    /// The reader's time, s since 1970.
+    pub now_s: i64,
+    /// Objects that turned out to be of no use.
+    pub excluded: BTreeSet<String>,
+}
+
+/// A moment, and the copy of the store from which it is restored.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The order, with the objects that may be used.
+    pub run: Run,
+    /// The copy.
+    pub base: BaseName,
+    /// The stretch that it lies in.
+    pub stretch: Stretch,
+    /// The moment.
+    pub target: Target,
+    /// Why the result may not be all that was wanted.
+    pub doubt: Option<String>,
+    /// Names other clusters that have used the place.
+    pub others: Option<String>,
+}
+
+impl Wish {
+    /// For a moment of any order.
+    pub fn new(target: Target, now_s: i64) -> Self {
+        Self { target, order: String::new(), now_s, excluded: BTreeSet::new() }
+    }
+
+    /// Takes the newest order that has the moment. The error is for users.
+    pub fn plan(&self, runs: &[Run]) -> Result<Plan, String> {
+        let runs: Vec<&Run> = runs.iter().filter(|run| run.folder.starts_with(&self.order)).collect();
+        let Some(&newest) = runs.last() else {
+            let of_order = if self.order.is_empty() { String::new() } else { format!(" in an order {}", self.order) };
+            return Err(format!("there is no whole copy of a store{of_order}"));
+        };
+
+        // A later order has later changes, so the end is never that of an earlier one.
+        let candidates = if self.target == Target::End { &[newest][..] } else { &runs };
+        // An object that the members found damaged may still hold the moment in its sound part.
+        let found = candidates.iter().rev().find_map(|run| self.plan_in(&run.sound()).or_else(|| self.plan_in(run)));
+        let found = found.or_else(|| self.plan_beyond(&newest.sound()));
+
+        let lineage = found.as_ref().map_or(newest, |plan| &plan.run).lineage();
+        if has_rival(&runs, lineage, self.now_s) {
+            let choices: String =
+                runs.iter().map(|run| format!("\n  --order={}  {}", run.folder, owner(run))).collect();
+            return Err(format!("several clusters have backed up to this place at the same time. Choose:{choices}"));
+        }
+
+        let plan = found.ok_or_else(|| self.explain(&runs))?;
+        let other = runs.iter().rfind(|run| run.lineage() != lineage && run.manifest.is_some());
+        let others = other.map(|run| format!("The place also holds order {}, {}.", run.folder, owner(run)));
+        Ok(Plan { others, ..plan })
+    }
+
+    fn usable(&self, run: &Run) -> Run {
+        run.only(|path| !self.excluded.contains(path))
+    }
+
+    fn plan_in(&self, whole: &Run) -> Option<Plan> {
+        let (end, run) = (whole.end(), self.usable(whole));
+        let stretch = run.stretches().into_iter().rfind(|stretch| match self.target {
+            Target::End => stretch.last >= end,
+            Target::Revision(wanted) => {
+                stretch.from.revision <= wanted && (wanted <= stretch.revision || stretch.is_open)
+            }
+            Target::Time(wanted) => (stretch.since_s()..=stretch.latest_s).contains(&wanted),
+        })?;
+
+        let ends_early = stretch.last < end && self.target == Target::Revision(stretch.revision) && !stretch.is_open;
+        let doubt = ends_early.then(|| {
+            let until = time(stretch.until_s);
+            format!("The backup has a gap after {until}. Users, leases and v2 keys are as they were then.")
+        });
+        Some(Plan { base: self.base_in(&run, stretch), run, stretch, target: self.target, doubt, others: None })
+    }
+
+    /// A time shortly after the last sign of an order that goes on. Most likely nothing has changed since.
+    fn plan_beyond(&self, whole: &Run) -> Option<Plan> {
+        let Target::Time(wanted) = self.target else { return None };
+        let run = self.usable(whole);
+        let stretch =
+            run.stretches().pop().filter(|stretch| stretch.last >= whole.end() && stretch.until_s < wanted)?;
+        // Without a manifest, nothing tells an idle cluster from a dead one.
+        if run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || wanted > stretch.until_s + SILENCE_S_MAX)
+        {
+            return None;
+        }
+
+        let (until, asked) = (time(stretch.until_s), time(wanted));
+        let doubt = Some(format!("The backup ends at {until}. It lacks whatever changed between then and {asked}."));
+        Some(Plan { base: self.base_in(&run, stretch), run, stretch, target: self.target, doubt, others: None })
+    }
+
+    /// The newest copy of a stretch that is not later than the moment.
+    fn base_in(&self, run: &Run, stretch: Stretch) -> BaseName {
+        let is_before = |base: &&BaseName| match self.target {
+            Target::End => true,
+            Target::Revision(revision) => base.revision <= revision,
+            Target::Time(unix_s) => base.unix_s < unix_s,
+        };
+        let mut inside = run.bases.iter().filter(|base| (stretch.from.index..=stretch.last).contains(&base.index));
+        inside.rfind(is_before).copied().unwrap_or(stretch.from)
+    }
+
+    /// Names the moments that are nearest to the wanted one.
+    fn explain(&self, runs: &[&Run]) -> String {
+        let stretches: Vec<Stretch> = runs.iter().flat_map(|run| self.usable(&run.sound()).stretches()).collect();
+        let is_earlier = |stretch: &&Stretch| match self.target {
+            Target::End => true,
+            Target::Revision(wanted) => stretch.revision < wanted,
+            Target::Time(wanted) => stretch.until_s < wanted,
+        };
+        let earlier = stretches.iter().rfind(is_earlier);
+        let earlier = earlier.map(|stretch| (stretch.revision, moment(stretch.revision, stretch.until_s)));
+        let later = stretches.iter().find(|stretch| !is_earlier(stretch));
+        let later = later.map(|stretch| moment(stretch.from.revision, stretch.since_s()));
+
+        match (earlier, later) {
+            (None, None) => "there is no whole copy of a store".to_owned(),
+            (None, Some(later)) => format!("the oldest moment that is kept is {later}"),
+            (Some((_, earlier)), Some(later)) => format!("the backup has a gap between {earlier} and {later}"),
+            (Some((revision, earlier)), None) if self.target == Target::End => format!(
+                "the newest part of the backup is missing or damaged: it leads only to {earlier}. --to={revision} restores that"
+            ),
+            (Some((_, earlier)), None) => format!("the backup leads only to {earlier}"),
+        }
+    }
+}
+
+/// Whether another cluster was backed up at the same time as a lineage. One that follows its end is its successor.
+pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
+    let span = |runs: &mut dyn Iterator<Item = &&Run>| {
+        let stamps = runs.flat_map(|run| signs_of_life(run, now_s));
+        stamps.fold((i64::MAX, i64::MIN), |(first, last), stamp| (first.min(stamp), last.max(stamp)))
+    };
+    let span_of = |lineage: u64| span(&mut runs.iter().filter(|run| run.lineage() == lineage));
+    let (first, last) = span_of(lineage);
+    let others: BTreeSet<u64> = runs.iter().map(|run| run.lineage()).filter(|&other| other != lineage).collect();
+    let overlaps = others.into_iter().map(span_of).any(|other| first < other.1 && other.0 < last);
+
+    // A cluster on a copy of a data folder inherits the lineage. It shows by an order that outlives the beginning of the next.
+    let own: Vec<&Run> = runs.iter().copied().filter(|run| run.lineage() == lineage).collect();
+    let has_forked = own.windows(2).any(|pair| {
+        let outlives = |covered_s: i64| covered_s - HAND_OVER_S_MAX > span(&mut pair[1..].iter()).0;
+        pair[0].manifest.as_ref().is_some_and(|manifest| !manifest.has_ended && outlives(manifest.covered_unix_s))
+    });
+    overlaps || has_forked
+}
+
+/// The times at which an order's cluster ran.
+fn signs_of_life(run: &Run, now_s: i64) -> impl Iterator<Item = i64> + '_ {
+    let told = run.manifest.as_ref().filter(|manifest| manifest.covered_unix_s > 0).map(|manifest| {
+        let may_go_on = !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX;
+        if may_go_on { manifest.covered_unix_s + SILENCE_S_MAX } else { manifest.covered_unix_s }
+    });
+    let stamps = run.names().map(|name| match name {
+        Name::Base(base) => base.unix_s,
+        Name::Log(log) => log.unix_s,
+    });
+    stamps.chain(told)
+}
+
+/// The cluster of an order, as people read it.
+pub fn owner(run: &Run) -> String {
+    match &run.manifest {
+        Some(manifest) => format!("cluster {:x} (member {:?})", manifest.cluster_id, manifest.member_name),
+        None => "a cluster that it does not name".to_owned(),
+    }
+}
+
+/// A time as people read and type it.
+pub fn time(unix_s: i64) -> String {
+    Moment::of_unix_s(unix_s).to_seconds()
+}
+
+fn moment(revision: i64, unix_s: i64) -> String {
+    format!("revision {revision} at {}", time(unix_s))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::tests::{FOLDER, base, log, run_in};
+    use quorate_proto::quoratepb::BackupManifest;
+
+    const LATER: &str = "2026-11-22T14-30-01.000-00000000000000cd";
+
+    fn told(mut run: Run, lineage: u64, covered_unix_s: i64) -> Run {
+        run.manifest = Some(BackupManifest { lineage, covered_unix_s, index: run.end(), ..BackupManifest::default() });
+        run
+    }
+
+    fn base_for(runs: &[Run], target: Target) -> Result<u64, String> {
+        Wish::new(target, 10_000).plan(runs).map(|plan| plan.base.index)
+    }
+
+    #[test]
+    fn a_moment_in_a_gap_is_refused() {
+        let runs = [run_in(FOLDER, &[base(10), log(11, 30), log(40, 50), base(45), log(51, 60)])];
+        for (target, index) in [(Target::End, 45), (Target::Revision(45), 45), (Target::Time(451), 45)] {
+            assert_eq!(base_for(&runs, target), Ok(index));
+        }
+        assert_eq!([Target::Revision(30), Target::Time(301)].map(|target| base_for(&runs, target)), [Ok(10), Ok(10)]);
+
+        for target in [Target::Revision(44), Target::Time(302), Target::Time(450)] {
+            assert!(base_for(&runs, target).unwrap_err().contains("gap between revision 30"), "{target:?}");
+        }
+        assert!(base_for(&runs, Target::Time(100)).unwrap_err().contains("oldest moment that is kept is revision 10"));
+        assert!(base_for(&runs, Target::Revision(61)).unwrap_err().contains("leads only to revision 60"));
+    }
+
+    #[test]
+    fn the_end_is_refused_if_anything_before_it_is_lost() {
+        let whole = told(run_in(FOLDER, &[base(10), log(11, 20), base(20), log(21, 30), log(31, 40)]), 1, 400);
+        let without = |name: Name| [whole.only(|path| path != name.path(FOLDER))];
+        assert_eq!(base_for(&without(base(20)), Target::End), Ok(10));
+        for (lost, left) in [(log(21, 30), "--to=20"), (log(31, 40), "--to=30")] {
+            assert!(base_for(&without(lost), Target::End).unwrap_err().contains(left));
+        }
+
+        let begun = told(run_in(LATER, &[log(45, 50)]), 1, 500);
+        assert!(base_for(&[whole, begun], Target::End).unwrap_err().contains("--to=40"));
+    }
+
+    #[test]
+    fn a_time_after_the_end_is_doubted_or_refused() {
+        let mut runs = [told(run_in(FOLDER, &[base(10), log(11, 20)]), 1, 900)];
+        let is_doubted =
+            |runs: &[Run], unix_s| Wish::new(Target::Time(unix_s), 0).plan(runs).map(|plan| plan.doubt.is_some()).ok();
+        assert_eq!([900, 930, 1_000].map(|unix_s| is_doubted(&runs, unix_s)), [Some(false), Some(true), None]);
+
+        runs[0].manifest.as_mut().unwrap().has_ended = true;
+        assert_eq!(is_doubted(&runs, 901), None);
+    }
+
+    #[test]
+    fn a_second_cluster_is_taken_only_if_it_follows_the_first() {
+        let second = told(run_in(LATER, &[base(50)]), 2, 9_000);
+        let first = |covered_unix_s| told(run_in(FOLDER, &[base(10)]), 1, covered_unix_s);
+
+        let plan = Wish::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
+        assert!(plan.base.index == 50 && plan.others.is_some());
+
+        let both = [first(600), second.clone()];
+        assert!(base_for(&both, Target::End).unwrap_err().contains("several clusters"));
+        let chosen = Wish { order: FOLDER.to_owned(), ..Wish::new(Target::End, 10_000) };
+        assert_eq!(chosen.plan(&both).unwrap().base.index, 10);
+
+        let forked = [first(600), told(run_in(LATER, &[base(50)]), 1, 9_000)];
+        assert!(base_for(&forked, Target::End).unwrap_err().contains("several clusters"));
+
+        let not_heard_of_yet = Wish::new(Target::End, 510).plan(&[first(490), second]);
+        assert!(not_heard_of_yet.is_err());
+    }
+}

@@ -1,0 +1,119 @@
+//! Whether the backup is safe, by what the members agree on. `ctl backup status` and the metrics both go by this.
+
+use crate::choice::time;
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport};
+use quorate_store::backup::BackupView;
+
+/// The storage must have been checked within this time, s. Members repeat their reports within it, too.
+const CHECKED_S_MAX: i64 = 75;
+/// A change must be uploaded within this time, s.
+const WAITING_S_MAX: i64 = 60;
+/// A loss is mentioned for so long, s.
+const LOSS_TOLD_S: i64 = 24 * 3_600;
+
+/// What `status` says while the first copy is on its way.
+const NO_COPY: &str = "nothing can be restored until a copy of the store is uploaded and read back; wait for that";
+const SUPERSEDED: &str = "another cluster writes to this backup, so this one uploads nothing. One of the two runs on a copy of \
+    the other's data folder. `quorate ctl backup start` begins a separate backup, and `stop` ends this one";
+
+/// The state of a running backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Why the newest changes cannot be restored, and what to do.
+    pub problem: Option<String>,
+    /// What puts no moment at risk yet.
+    pub warnings: Vec<String>,
+    /// The age of the oldest change that may not be uploaded, s.
+    pub waiting_s: i64,
+}
+
+impl Health {
+    /// `name_of` gives a member's name, or `None` if it is no member any more.
+    pub fn of(view: &BackupView, now_s: i64, name_of: impl Fn(u64) -> Option<String>) -> Self {
+        let Some((order, mark)) = view.running() else { return Self::default() };
+        let covered_s = mark.covered_unix_s.max(mark.unix_s).max(order.unix_s);
+        let waiting_s = if view.is_covered_by(mark) { 0 } else { (now_s - covered_s).max(0) };
+
+        let is_current =
+            |report: &&BackupReport| report.member != mark.member && now_s - report.unix_s <= CHECKED_S_MAX;
+        let told = |report: &BackupReport| {
+            let text = format!("member {} could not take over: {}", name_of(report.member)?, report.problem);
+            Some((report.is_apart, text))
+        };
+        let (apart, others): (Vec<_>, Vec<_>) =
+            view.state.reports.iter().filter(is_current).filter_map(told).partition(|(is_apart, _)| *is_apart);
+
+        let mut warnings: Vec<String> = others.into_iter().map(|(_, text)| text).collect();
+        warnings.extend((!mark.warning.is_empty()).then(|| mark.warning.clone()));
+        if mark.lost_unix_s != 0 && now_s - mark.lost_unix_s <= LOSS_TOLD_S {
+            let when = time(mark.lost_unix_s);
+            warnings.push(format!(
+                "at {when} parts of the backup were missing or damaged; `quorate backup list` shows the rest"
+            ));
+        }
+
+        let uploader = name_of(mark.member).unwrap_or_else(|| format!("{:x}", mark.member));
+        let problem = if mark.is_superseded {
+            Some(SUPERSEDED.to_owned())
+        } else if !mark.problem.is_empty() {
+            Some(format!("member {uploader} cannot upload: {}; the members keep the log and try again", mark.problem))
+        } else {
+            apart.into_iter().next().map(|(_, text)| text).or_else(|| delay(view, order, mark, now_s, waiting_s))
+        };
+        Self { problem, warnings, waiting_s }
+    }
+}
+
+/// What is late, although no member reports a failure.
+fn delay(view: &BackupView, order: &BackupOrder, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
+    const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
+    let checked_s = mark.checked_unix_s.max(order.unix_s);
+    // An uploader of release 0.2.0 checks nothing.
+    if view.has_tokens && now_s - checked_s > CHECKED_S_MAX {
+        Some(format!("no member has checked the storage since {}: {ADVICE}", time(checked_s)))
+    } else if mark.base_index == 0 || view.has_tokens && mark.proven.is_none() {
+        Some(NO_COPY.to_owned())
+    } else {
+        (waiting_s > WAITING_S_MAX).then(|| format!("the changes of the last {waiting_s} s are not uploaded: {ADVICE}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::{BackupCopy, BackupState};
+
+    fn health(change: impl FnOnce(&mut BackupMark, &mut Vec<BackupReport>)) -> Health {
+        let proven = Some(BackupCopy::default());
+        let mut mark = BackupMark { member: 1, base_index: 3, proven, checked_unix_s: 990, ..BackupMark::default() };
+        let mut reports = Vec::new();
+        change(&mut mark, &mut reports);
+
+        let order = Some(BackupOrder { run: 5, ..BackupOrder::default() });
+        let state = BackupState { order, mark: Some(mark), reports, trial: None };
+        Health::of(&BackupView { state, has_tokens: true, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
+    }
+
+    fn report(unix_s: i64, is_apart: bool) -> BackupReport {
+        BackupReport { member: 2, unix_s, is_apart, problem: "no".to_owned(), ..BackupReport::default() }
+    }
+
+    #[test]
+    fn silence_is_a_problem() {
+        assert_eq!(health(|_, _| {}), Health::default());
+        assert!(health(|mark, _| mark.checked_unix_s = 900).problem.unwrap().contains("no member has checked"));
+        assert!(health(|mark, _| mark.proven = None).problem.unwrap().contains("nothing can be restored"));
+
+        let waiting = |covered_s| health(|mark, _| (mark.revision, mark.covered_unix_s) = (-1, covered_s));
+        assert_eq!(waiting(990), Health { waiting_s: 10, ..Health::default() });
+        assert!(waiting(900).problem.unwrap().contains("last 100 s"));
+    }
+
+    #[test]
+    fn a_member_that_sees_another_place_is_a_problem_and_one_that_sees_none_a_warning() {
+        assert!(health(|_, reports| reports.push(report(990, true))).problem.unwrap().contains("member m2"));
+        let cut_off = health(|_, reports| reports.push(report(990, false)));
+        assert_eq!((cut_off.problem, cut_off.warnings.len()), (None, 1));
+        assert_eq!(health(|_, reports| reports.push(report(900, true))), Health::default());
+    }
+}

@@ -1,0 +1,34 @@
+//! The manifest of an order: whose it is, which key it needs, how long it is kept and how far it goes.
+//!
+//! Without it nobody could tell that the newest objects are gone, or that an idle cluster was still backed up.
+
+use crate::depot::{Depot, DepotError};
+use crate::names::{self, run_of};
+use crate::piece::{Pieces, Press};
+use prost::Message;
+use quorate_proto::quoratepb::backup_piece::Kind;
+use quorate_proto::quoratepb::{BackupManifest, BackupPiece};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+
+/// A cluster whose manifest is no older than this may still be uploading, s.
+pub const SILENCE_S_MAX: i64 = 60;
+
+/// Reads the manifest in an order's folder; `None`: it is missing or damaged.
+pub fn read(depot: &dyn Depot, folder: &str) -> Result<Option<BackupManifest>, DepotError> {
+    let Some(bytes) = depot.get(&names::manifest(folder))? else { return Ok(None) };
+    let mut pieces = Pieces::new(None);
+    pieces.add(&bytes);
+
+    let Ok(Some((head, body))) = pieces.next_piece() else { return Ok(None) };
+    let is_its_own = head.kind == Kind::Manifest as i32 && Some(head.run) == run_of(folder);
+    Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
+}
+
+pub(crate) fn write(depot: &dyn Depot, folder: &str, manifest: &BackupManifest) -> Result<(), DepotError> {
+    let (kind, run) = (Kind::Manifest as i32, run_of(folder).unwrap_or(0));
+    let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
+    // Without a key, nothing is drawn.
+    let mut press = Press { key: None, random: StdRng::seed_from_u64(0) };
+    depot.put(&names::manifest(folder), press.make(head, &manifest.encode_to_vec()))
+}

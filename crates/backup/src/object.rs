@@ -1,0 +1,125 @@
+//! Reads one object, and holds it to its name: its order, its kind, its entries and its end.
+//!
+//! Restores and read-backs share this, so an object that passes one passes the other.
+
+use crate::depot::{Depot, DepotError, Listed, Part};
+use crate::key::Key;
+use crate::names::{Name, run_of};
+use crate::piece::{PieceError, Pieces, kind_of};
+use bytes::Bytes;
+use quorate_proto::quoratepb::BackupPiece;
+use quorate_proto::quoratepb::backup_piece::Kind;
+
+/// Read at once of an object, bytes.
+pub(crate) const PART_BYTES: u64 = 8 << 20;
+
+/// The parts in which an object is read.
+pub(crate) fn parts(object: &Listed) -> impl Iterator<Item = Part> + '_ {
+    let starts = (0..object.bytes).step_by(PART_BYTES as usize);
+    starts.map(|start| Part { name: object.name.clone(), range: start..object.bytes.min(start + PART_BYTES) })
+}
+
+/// An object that is being read.
+pub(crate) struct ObjectReader {
+    run: u64,
+    name: Name,
+    pieces: Pieces,
+    /// The head of the last piece.
+    previous: Option<BackupPiece>,
+    /// Release 0.2.0 could join pieces across a gap. What lies on either side can still be used.
+    has_gap: bool,
+}
+
+impl ObjectReader {
+    /// For an object with a name of ours.
+    pub(crate) fn new(path: &str, key: Option<Key>) -> Self {
+        let (folder, name) = Name::read(path).expect("only objects of a backup are read");
+        let run = run_of(folder).expect("the name was read");
+        Self { run, name, pieces: Pieces::new(key), previous: None, has_gap: false }
+    }
+
+    /// Takes the next bytes.
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.pieces.add(bytes);
+    }
+
+    /// The next piece and its body; `None`: not all of it is there.
+    pub(crate) fn next_piece(&mut self) -> Result<Option<(BackupPiece, Bytes)>, PieceError> {
+        let Some((head, body)) = self.pieces.next_piece()? else { return Ok(None) };
+        if head.run != self.run {
+            return Err(PieceError::Damaged("it lies in the folder of another order"));
+        }
+
+        let (kind, previous) = (kind_of(&head)?, self.previous.as_ref());
+        let fits = match self.name {
+            Name::Base(base) => {
+                let number = previous.map_or(0, |previous| previous.number + 1);
+                matches!(kind, Kind::Checkpoint | Kind::Records | Kind::End)
+                    && (head.first, head.revision, head.number) == (base.index, base.revision, number)
+            }
+            Name::Log(log) => {
+                self.has_gap |= previous.is_some_and(|previous| head.first > previous.last + 1);
+                kind == Kind::Log && head.last <= log.last && (previous.is_some() || head.first == log.first)
+            }
+        };
+        if !fits {
+            return Err(PieceError::Damaged("it does not hold what its name says"));
+        }
+        self.previous = Some(head.clone());
+        Ok(Some((head, body)))
+    }
+
+    /// Checks that the object ends where it must.
+    pub(crate) fn finish(&self) -> Result<(), PieceError> {
+        let is_last = |head: &BackupPiece| match self.name {
+            Name::Base(_) => head.kind == Kind::End as i32,
+            Name::Log(log) => head.last == log.last,
+        };
+        let is_whole = self.pieces.is_at_end() && self.previous.as_ref().is_some_and(is_last);
+        if is_whole { Ok(()) } else { Err(PieceError::Damaged("its end is missing")) }
+    }
+}
+
+/// Reads an object back without using it, a part at a time.
+pub struct ReadBack {
+    object: Listed,
+    offset: u64,
+    reader: ObjectReader,
+}
+
+impl ReadBack {
+    /// For an object with a name of ours.
+    pub fn new(object: Listed, key: Option<Key>) -> Self {
+        Self { reader: ObjectReader::new(&object.name, key), object, offset: 0 }
+    }
+
+    /// The object.
+    pub fn object(&self) -> &Listed {
+        &self.object
+    }
+
+    /// The bytes that the next step reads.
+    pub(crate) fn step_bytes(&self) -> u64 {
+        (self.object.bytes - self.offset).min(PART_BYTES)
+    }
+
+    /// Reads the next part. Returns the verdict as soon as there is one.
+    pub fn step(&mut self, depot: &dyn Depot) -> Result<Option<Result<(), PieceError>>, DepotError> {
+        let range = self.offset..self.offset + self.step_bytes();
+        if !range.is_empty() {
+            for bytes in depot.read(vec![Part { name: self.object.name.clone(), range: range.clone() }]) {
+                self.reader.add(&bytes?);
+            }
+        }
+        self.offset = range.end;
+
+        loop {
+            match self.reader.next_piece() {
+                Ok(Some(_)) if self.reader.has_gap => return Ok(Some(Err(PieceError::Damaged("it has a gap")))),
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok((self.offset == self.object.bytes).then(|| self.reader.finish())),
+                Err(error) => return Ok(Some(Err(error))),
+            }
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Applies the pieces of a log to a store, and stops at the wanted moment.
+//!
+//! Invariants: entries are applied as the members applied them. Wherever an uploader noted its store's digest, this one has the
+//! same. Nothing is applied that was written after the wanted moment.
+
+use crate::choice::{Plan, Target};
+use crate::names::LogName;
+use crate::piece::{PieceError, take_message};
+use bytes::Bytes;
+use prost::Message;
+use quorate_node::replay;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LogEntry};
+use quorate_store::error::DiskError;
+use quorate_store::store::Store;
+use quorate_store::times::{after, newest_at};
+use std::collections::VecDeque;
+
+/// Release 0.2.0 could take a digest behind every so many commands of an entry.
+const OLD_COMMANDS_PER_TURN: usize = 64;
+
+/// The moment that a store was brought to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reached {
+    /// The last entry that was applied, maybe in part.
+    pub index: u64,
+    /// The newest revision.
+    pub revision: i64,
+    /// The time, s since 1970. It is up to a second late unless a time was asked for.
+    pub unix_s: i64,
+    /// Digests that were compared.
+    pub compared: u64,
+    /// Those of them that differed.
+    pub differing: u64,
+}
+
+/// Why no further piece is taken.
+pub(crate) enum Stop {
+    /// The moment is reached.
+    Reached,
+    Piece(PieceError),
+    Disk(DiskError),
+    /// The store is not what the uploader had at this revision.
+    Differs(i64),
+}
+
+impl From<PieceError> for Stop {
+    fn from(error: PieceError) -> Self {
+        Self::Piece(error)
+    }
+}
+
+impl From<DiskError> for Stop {
+    fn from(error: DiskError) -> Self {
+        Self::Disk(error)
+    }
+}
+
+/// Where the applying stands.
+pub(crate) struct Replay {
+    target: Target,
+    /// The time up to which the backup has every change.
+    latest_s: i64,
+    /// The names of objects show that entries up to here belong to the moment, whatever the entries say.
+    certain_index: u64,
+    /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
+    waiting: VecDeque<LogEntry>,
+    /// The digest and revision that release 0.2.0 noted, if they must be from the middle of the next entry.
+    unmatched: Option<(u64, i64)>,
+    /// The first stamp behind the last revision that was applied; `None`: none was seen yet.
+    stamp_s: Option<i64>,
+    reached: Reached,
+    accepts_differences: bool,
+}
+
+impl Replay {
+    pub(crate) fn new(plan: &Plan, accepts_differences: bool) -> Self {
+        Self {
+            target: plan.target,
+            latest_s: plan.stretch.latest_s,
+            certain_index: 0,
+            waiting: VecDeque::new(),
+            unmatched: None,
+            stamp_s: Some(plan.base.unix_s),
+            reached: Reached { unix_s: plan.stretch.until_s, ..Reached::default() },
+            accepts_differences,
+        }
+    }
+
+    /// The last entry that was taken.
+    pub(crate) fn position(&self, store: &Store) -> u64 {
+        self.waiting.back().map_or_else(|| store.reader().applied_index(), |entry| entry.index)
+    }
+
+    /// Learns from the names of the objects that follow.
+    pub(crate) fn look_ahead(&mut self, logs: &[LogName]) {
+        let certain = match self.target {
+            Target::End => return,
+            Target::Revision(wanted) => logs.iter().rposition(|log| (1..=wanted).contains(&log.revision)),
+            Target::Time(unix_s) => newest_at(logs.iter().map(|log| log.unix_s), unix_s),
+        };
+        self.certain_index = certain.map_or(self.certain_index, |position| logs[position].last);
+    }
+
+    pub(crate) fn finish(self, store: &Store) -> Reached {
+        let unix_s = match self.target {
+            Target::End => self.reached.unix_s,
+            Target::Revision(_) => self.stamp_s.map_or(self.reached.unix_s, after),
+            Target::Time(wanted) => wanted.min(self.latest_s),
+        };
+        let reader = store.reader();
+        Reached { index: reader.applied_index(), revision: reader.revision(), unix_s, ..self.reached }
+    }
+
+    /// Takes a piece of the log.
+    pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, store: &mut Store) -> Result<(), Stop> {
+        let is_certain = head.last <= self.certain_index
+            || match self.target {
+                Target::End => true,
+                Target::Revision(wanted) => (1..=wanted).contains(&head.revision),
+                Target::Time(wanted) => head.unix_s < wanted,
+            };
+
+        let mut entries = Vec::new();
+        while !body.is_empty() {
+            entries.push(take_message::<LogEntry>(&mut body)?);
+        }
+        // Parts overlap.
+        entries.retain(|entry| entry.index > self.position(store));
+
+        for (number, entry) in entries.iter().enumerate() {
+            if entry.index != self.position(store) + 1 {
+                return Err(PieceError::Damaged("it has a gap").into());
+            }
+            let revision = store.reader().revision();
+            let taken = self.take_entry(entry, is_certain, store);
+            if matches!(self.target, Target::Revision(_)) && store.reader().revision() > revision {
+                self.stamp_s = None;
+            }
+            if matches!(taken, Err(Stop::Reached)) {
+                self.stamp_s = self.stamp_s.or_else(|| entries[number..].iter().find_map(noted_time));
+                self.stamp_s.get_or_insert(head.unix_s);
+            }
+            taken?;
+            if self.stamp_s.is_none() {
+                self.stamp_s = noted_time(entry);
+            }
+        }
+        if head.revision != 0 {
+            self.stamp_s.get_or_insert(head.unix_s);
+        }
+        self.compare(head, store)
+    }
+
+    fn take_entry(&mut self, entry: &LogEntry, is_certain: bool, store: &mut Store) -> Result<(), Stop> {
+        match self.target {
+            Target::Revision(wanted) if !is_certain => return self.apply_up_to(wanted, entry, store),
+            Target::Time(wanted) if !is_certain => {
+                self.waiting.push_back(entry.clone());
+                match noted_time(entry) {
+                    Some(stamp_s) if stamp_s >= wanted => return Err(Stop::Reached),
+                    Some(_) => {}
+                    None => return Ok(()),
+                }
+            }
+            _ => self.waiting.push_back(entry.clone()),
+        }
+        while let Some(entry) = self.waiting.pop_front() {
+            self.apply(entry, store)?;
+        }
+        Ok(())
+    }
+
+    /// Applies an entry, but no command that may lead beyond the wanted revision.
+    fn apply_up_to(&mut self, wanted: i64, entry: &LogEntry, store: &mut Store) -> Result<(), Stop> {
+        let commands = commands_of(entry)?;
+        // A command makes one revision at the most.
+        let room = |store: &Store| usize::try_from(wanted - store.reader().revision()).unwrap_or(0);
+        if commands.iter().filter(|command| may_revise(command)).count() <= room(store) {
+            return self.apply(entry.clone(), store);
+        }
+
+        self.unmatched = None;
+        let mut left = &commands[..];
+        while !left.is_empty() {
+            let mut revising = left.iter().enumerate().filter(|(_, command)| may_revise(command));
+            let (next, rest) = left.split_at(revising.nth(room(store)).map_or(left.len(), |(position, _)| position));
+            if next.is_empty() {
+                return Err(Stop::Reached);
+            }
+            apply_part(entry, next, store)?;
+            left = rest;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, entry: LogEntry, store: &mut Store) -> Result<(), Stop> {
+        let Some(noted) = self.unmatched.take() else { return Ok(replay::apply(store, entry)?) };
+
+        let commands = commands_of(&entry)?;
+        let mut is_met = false;
+        for part in commands.chunks(OLD_COMMANDS_PER_TURN) {
+            apply_part(&entry, part, store)?;
+            is_met |= state_of(store) == noted;
+        }
+        if commands.is_empty() {
+            replay::apply(store, entry)?;
+        }
+        self.judge(is_met || state_of(store) == noted, noted.1)
+    }
+
+    /// Compares the store with what the uploader had behind a piece.
+    fn compare(&mut self, head: &BackupPiece, store: &Store) -> Result<(), Stop> {
+        if head.digest == 0 || store.reader().applied_index() != head.last {
+            return Ok(());
+        }
+        let (noted, restored) = ((head.digest, head.revision), state_of(store));
+        let may_be_within_next = head.cluster_id == 0 && head.revision >= restored.1;
+        if noted != restored && may_be_within_next {
+            self.unmatched = Some(noted);
+            return Ok(());
+        }
+        self.judge(noted == restored, head.revision)
+    }
+
+    fn judge(&mut self, is_equal: bool, revision: i64) -> Result<(), Stop> {
+        self.reached.compared += 1;
+        self.reached.differing += u64::from(!is_equal);
+        if is_equal || self.accepts_differences { Ok(()) } else { Err(Stop::Differs(revision)) }
+    }
+}
+
+fn state_of(store: &Store) -> (u64, i64) {
+    let applied = store.reader().boundary();
+    (applied.digest, applied.revision)
+}
+
+fn apply_part(entry: &LogEntry, commands: &[Command], store: &mut Store) -> Result<(), DiskError> {
+    let batch = CommandBatch { commands: commands.to_vec() }.encode_to_vec();
+    store.apply_commands(entry.index, entry.term, batch.into(), &|_| false).map(drop)
+}
+
+/// Whether a command can make a revision.
+fn may_revise(command: &Command) -> bool {
+    use Operation::{DeleteRange, LeaseExpire, LeaseRevoke, Put, Txn};
+    matches!(command.operation, Some(Put(_) | DeleteRange(_) | Txn(_) | LeaseRevoke(_) | LeaseExpire(_)))
+}
+
+/// The commands of an entry; a change of members has none.
+fn commands_of(entry: &LogEntry) -> Result<Vec<Command>, PieceError> {
+    if entry.entry_type != 0 {
+        return Ok(Vec::new());
+    }
+    let batch = CommandBatch::decode(entry.data.clone());
+    batch.map(|batch| batch.commands).map_err(|_| PieceError::Damaged("an entry of the log holds no commands"))
+}
+
+/// The time that the leader noted in an entry, if it did.
+fn noted_time(entry: &LogEntry) -> Option<i64> {
+    commands_of(entry).ok()?.iter().rev().find_map(|command| match &command.operation {
+        Some(Operation::TimeMark(mark)) => Some(mark.unix_s),
+        _ => None,
+    })
+}

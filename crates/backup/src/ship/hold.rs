@@ -1,0 +1,89 @@
+//! Keeps two clusters from writing to one order, when one of them runs on a copy of the other's data.
+//!
+//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so at every
+//! check. So a cluster knows every token of its own, and a copy soon meets one that it does not know. Uploaders read the manifest
+//! before and after each upload, and the objects after their first write of it. So if two clusters begin together, at least one
+//! notices the other. This needs no conditional writes, which folders and some storages lack.
+
+use super::{Failure, Work, other_key};
+use crate::catalog::Run;
+use crate::key::id_of;
+use crate::manifest;
+use crate::names::{LogName, Name};
+use crate::object::{ObjectReader, parts};
+use crate::piece::take_message;
+use quorate_proto::quoratepb::{BackupManifest, BackupMark, LogEntry};
+
+/// The tokens that a mark keeps. A slow write of a former uploader may arrive after those of the next one.
+pub(super) const TOKENS_MAX: usize = 16;
+
+pub(super) const MOVED: &str =
+    "its data folder or its URLs have changed, so it may be a copy. It waits 45 s for a sign of the original";
+const AHEAD: &str = "the backup has changes that this cluster lacks. If it runs on a copy of another's data folder, \
+    `quorate ctl backup start` begins a separate backup";
+
+/// Whether an order may be another cluster's. The next order must then begin a new lineage.
+pub fn is_contested(mark: &BackupMark) -> bool {
+    mark.is_superseded || [MOVED, AHEAD].contains(&mark.problem.as_str())
+}
+
+/// Whether the cluster with this mark wrote a manifest. `NotHeld`: it is missing, or older than the mark remembers.
+pub(super) fn judge(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
+    match manifest {
+        Some(manifest) if manifest.token == 0 || mark.tokens.contains(&manifest.token) => Ok(()),
+        Some(manifest) if manifest.token_count + TOKENS_MAX as u64 > mark.token_count => Err(Failure::Superseded),
+        _ => Err(Failure::NotHeld),
+    }
+}
+
+/// Reads the manifest, and checks that this cluster wrote it with this member's key.
+pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManifest, Failure> {
+    let manifest = manifest::read(work.depot, work.folder)?;
+    judge(manifest.as_ref(), mark)?;
+
+    let (manifest, own) = (manifest.ok_or(Failure::NotHeld)?, id_of(work.member.key.as_ref()));
+    if manifest.key_id == own { Ok(manifest) } else { Err(Failure::Passing(other_key(own, Some(manifest.key_id)))) }
+}
+
+/// Checks that the objects behind the entry `index` hold this cluster's entries. Those of a former uploader do.
+pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
+    for &log in run.logs.iter().filter(|log| log.last > index) {
+        let mut entries = entries_of(work, run, log)?;
+        entries.retain(|entry| entry.index > index);
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { continue };
+
+        let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum::<usize>();
+        let own = work.log.read(first.index, work.view.applied.index.min(last.index), bytes + 1)?;
+        let differs = |own: &LogEntry| {
+            let position = entries.binary_search_by_key(&own.index, |entry| entry.index);
+            position.is_ok_and(|position| (entries[position].term, &entries[position].data) != (own.term, &own.data))
+        };
+        if own.iter().any(differs) {
+            return Err(Failure::Superseded);
+        }
+        // A member that stops may have uploaded entries that this one applies in a moment.
+        if last.index > work.view.applied.index {
+            return Err(Failure::Passing(AHEAD.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// The entries of an object, as far as it is sound. The read-back deals with the rest.
+fn entries_of(work: &Work<'_>, run: &Run, log: LogName) -> Result<Vec<LogEntry>, Failure> {
+    let object = run.object(Name::Log(log));
+    let mut reader = ObjectReader::new(&object.name, work.member.key.clone());
+    for part in work.depot.read(parts(object).collect()) {
+        reader.add(&part?);
+    }
+
+    let mut entries = Vec::new();
+    while let Ok(Some((_, mut body))) = reader.next_piece() {
+        while !body.is_empty()
+            && let Ok(entry) = take_message(&mut body)
+        {
+            entries.push(entry);
+        }
+    }
+    Ok(entries)
+}

@@ -1,0 +1,130 @@
+//! Uploads the log, and joins small objects.
+
+use super::{Failure, Work, hold};
+use crate::names::{LogName, Name};
+use crate::piece::put_message;
+use bytes::Bytes;
+use quorate_proto::quoratepb::backup_piece::Kind;
+use quorate_proto::quoratepb::{BackupMark, BackupPiece};
+use quorate_store::backup::Boundary;
+
+/// Entries of one object, about, bytes. A slow connection gets smaller ones.
+const PIECE_BYTES_MAX: usize = 8 << 20;
+const PIECE_BYTES_MIN: usize = 256 << 10;
+/// Small objects are joined when there are so many, or so many bytes of them.
+const JOINED_MAX: usize = 256;
+const JOINED_BYTES_MAX: usize = 8 << 20;
+const HOUR_S: i64 = 3600;
+
+/// What an upload came to.
+#[derive(Default)]
+pub(super) struct Uploaded {
+    /// More entries wait.
+    pub(super) is_behind: bool,
+    /// Entries before it are gone for good.
+    pub(super) follows_gap: bool,
+    /// Small objects that a joined one has replaced.
+    pub(super) removed: Vec<String>,
+}
+
+pub(super) struct LogUpload {
+    piece_bytes: usize,
+    /// Small objects that are to be joined.
+    recent: Vec<(LogName, Bytes)>,
+}
+
+impl LogUpload {
+    pub(super) fn new() -> Self {
+        Self { piece_bytes: PIECE_BYTES_MAX, recent: Vec::new() }
+    }
+
+    /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens.
+    pub(super) fn next(
+        &mut self,
+        work: &mut Work<'_>,
+        mark: &BackupMark,
+        done: &mut BackupMark,
+    ) -> Result<Uploaded, Failure> {
+        let applied = work.view.applied;
+        let entries = work.log.read(done.index + 1, applied.index, self.piece_bytes)?;
+        let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(Uploaded::default()) };
+        let (mut raw, mut last) = (Vec::new(), first);
+        for (entry, index) in entries.iter().zip(first..).take_while(|(entry, index)| entry.index == *index) {
+            put_message(&mut raw, entry);
+            last = index;
+        }
+
+        let is_all = last == applied.index;
+        let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
+        let (kind, run, cluster_id, unix_s) =
+            (Kind::Log as i32, work.order.run, work.member.cluster_id, work.now.unix_s);
+        let head =
+            BackupPiece { kind, run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
+        let (name, piece) = (LogName { first, last, revision, unix_s }, work.press.make(head, &raw));
+
+        let put = put_while_held(work, mark, name, piece.clone());
+        let piece_bytes = if put.is_ok() { self.piece_bytes * 2 } else { self.piece_bytes / 2 };
+        self.piece_bytes = piece_bytes.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+        put?;
+
+        // No joined object spans a gap or a step of the clocks, so that both show in the names.
+        let follows_gap = first > done.index + 1;
+        let is_set_back = unix_s < done.unix_s;
+        if follows_gap || is_set_back {
+            self.recent.clear();
+        }
+        if !is_set_back {
+            self.recent.push((name, piece));
+        }
+
+        done.index = last;
+        if is_all {
+            let Boundary { v2_index, auth_revision, others, .. } = applied;
+            *done = BackupMark { revision, v2_index, auth_revision, others, digest, unix_s, ..std::mem::take(done) };
+        }
+        Ok(Uploaded { is_behind: !is_all, follows_gap, removed: self.join(work) })
+    }
+
+    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object. Returns the
+    /// names of those that it removed.
+    fn join(&mut self, work: &Work<'_>) -> Vec<String> {
+        let bytes: usize = self.recent.iter().map(|(_, piece)| piece.len()).sum();
+        let hour = |unix_s: i64| unix_s.div_euclid(HOUR_S);
+        let is_hour_over = self.recent.first().is_some_and(|(name, _)| hour(name.unix_s) != hour(work.now.unix_s));
+        if self.recent.len() < JOINED_MAX && bytes < JOINED_BYTES_MAX && !is_hour_over {
+            return Vec::new();
+        }
+
+        let mut small = std::mem::take(&mut self.recent);
+        if is_hour_over && let Some(newest) = small.pop() {
+            self.recent.push(newest);
+        }
+        // A joined object ends with a known revision, or it would hide those of its pieces.
+        small.truncate(small.iter().rposition(|(name, _)| name.revision != 0).map_or(0, |position| position + 1));
+        let [(first, _), .., (last, _)] = &small[..] else { return Vec::new() };
+
+        let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
+        let name = Name::Log(LogName { first: first.first, ..*last });
+        // Without it the small ones stay.
+        if work.depot.put(&name.path(work.folder), joined.into()).is_err() {
+            return Vec::new();
+        }
+        let names: Vec<String> = small.iter().map(|(name, _)| Name::Log(*name).path(work.folder)).collect();
+        // Those that stay do no harm.
+        let _ = work.depot.remove(&names);
+        names
+    }
+}
+
+/// Writes an object, and takes it back if another cluster has taken the order meanwhile.
+fn put_while_held(work: &Work<'_>, mark: &BackupMark, name: LogName, piece: Bytes) -> Result<(), Failure> {
+    let path = Name::Log(name).path(work.folder);
+    hold::confirm(work, mark)?;
+    work.depot.put(&path, piece)?;
+
+    let confirmed = hold::confirm(work, mark);
+    if matches!(confirmed, Err(Failure::Superseded)) {
+        work.depot.remove(&[path])?;
+    }
+    confirmed.map(drop)
+}

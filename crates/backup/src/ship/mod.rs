@@ -1,0 +1,271 @@
+//! A member's part in a backup. One member uploads and reads back; the others stand by, and take over if it fails.
+//!
+//! Owns no thread and no clock: its driver does, and proposes what a turn returns. Invariants: an entry counts as uploaded only
+//! after its object was taken, so that every member keeps its log until then. What two members of one cluster upload has the same
+//! content, so neither can do harm. A cluster writes only while it holds the order (`hold`).
+
+mod hold;
+mod inventory;
+mod log;
+mod standby;
+mod uploader;
+
+use crate::depot::{Depot, DepotError};
+use crate::key::{self, Key};
+use crate::names;
+use crate::piece::Press;
+use crate::retention::Pruned;
+pub use hold::is_contested;
+use quorate_node::wal::LogReader;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupMark, BackupOrder};
+use quorate_store::backup::BackupView;
+use quorate_store::error::DiskError;
+use rand::rngs::StdRng;
+use standby::Standby;
+use uploader::Uploader;
+
+/// Between two checks of the storage, ms.
+const CHECK_INTERVAL_MS: u64 = 20_000;
+/// A proposal that has had no effect for so long is taken for lost, ms.
+const PROPOSAL_MS: u64 = 2_000;
+/// Of a problem's text, so many characters are kept from the start and from the end, where the cause is.
+const PROBLEM_CHARS: (usize, usize) = (200, 400);
+
+/// The member that a [`Shipper`] works for.
+#[derive(Clone)]
+pub struct Member {
+    /// Its id.
+    pub id: u64,
+    /// Its name.
+    pub name: String,
+    /// Its cluster.
+    pub cluster_id: u64,
+    /// A hash of its data folder's path and its URLs. A copy of the folder most likely runs with another.
+    pub home: u64,
+    /// Of its key file.
+    pub key: Option<Key>,
+}
+
+/// What the driver knows of the moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    /// A steady clock, ms.
+    pub ms: u64,
+    /// The time of day, s since 1970. It is read after the store's view.
+    pub unix_s: i64,
+    /// This member's place in the order in which members take over; the leader, who has most to do, comes last.
+    pub rank: u64,
+    /// Whether the member that uploads is out, or cannot be reached.
+    pub is_uploader_gone: bool,
+}
+
+/// What came of a turn.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Turn {
+    /// To be proposed. It may get lost.
+    pub proposal: Option<Operation>,
+    /// There is more to do at once.
+    pub is_behind: bool,
+}
+
+/// Why a member's part ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// The order was stopped or replaced.
+    Order,
+    /// The member stops, and with it the cluster.
+    Cluster,
+    /// The member stops, and others may go on.
+    Member,
+}
+
+/// Why a step failed.
+#[derive(Debug)]
+enum Failure {
+    /// It may succeed later. The text is for operators.
+    Passing(String),
+    /// The order's folder has no manifest, or an old one.
+    NotHeld,
+    /// Another cluster has written to the order's folder.
+    Superseded,
+}
+
+impl From<DepotError> for Failure {
+    fn from(error: DepotError) -> Self {
+        Self::Passing(error.0)
+    }
+}
+
+impl From<DiskError> for Failure {
+    fn from(error: DiskError) -> Self {
+        Self::Passing(format!("cannot read the member's own log: {error}"))
+    }
+}
+
+/// Everything that a step works with.
+struct Work<'a> {
+    member: &'a Member,
+    order: &'a BackupOrder,
+    folder: &'a str,
+    view: &'a BackupView,
+    now: Now,
+    depot: &'a dyn Depot,
+    log: &'a mut LogReader,
+    press: &'a mut Press,
+}
+
+impl Work<'_> {
+    /// Why this member's key file keeps it from uploading.
+    fn key_problem(&self) -> Option<String> {
+        let (order, own) = (self.order, key::id_of(self.member.key.as_ref()));
+        if order.encrypted == (own != 0) && (order.key_id == 0 || order.key_id == own) {
+            return None;
+        }
+        Some(other_key(own, (!order.encrypted || order.key_id != 0).then_some(order.key_id)))
+    }
+
+    /// The command that makes `mark` follow `current`.
+    fn proposal(&self, current: &BackupMark, mark: BackupMark) -> Operation {
+        let (sequence, order) =
+            if self.view.has_tokens { (current.sequence + 1, None) } else { (0, Some(self.order.clone())) };
+        Operation::BackupMark(Box::new(BackupMark { sequence, order, ..mark }))
+    }
+}
+
+/// The problem of a member with another key than the backup's. `needed` is `None` if release 0.2.0 did not note it.
+fn other_key(own: u64, needed: Option<u64>) -> String {
+    let backup = match needed {
+        Some(0) => "is not encrypted".to_owned(),
+        Some(needed) => format!("is encrypted with {}", key::describe(needed)),
+        None => "is encrypted with another".to_owned(),
+    };
+    format!(
+        "it has {} (--quorate-backup-key-file), but the backup {backup}. Give all members the same key; if it is a new one, run \
+         `quorate ctl backup start`",
+        key::describe(own)
+    )
+}
+
+/// A problem's text, short enough for the log of commands.
+pub fn shortened(text: &str) -> String {
+    let (characters, (head, tail)) = (text.chars().collect::<Vec<char>>(), PROBLEM_CHARS);
+    if characters.len() <= head + tail {
+        return text.to_owned();
+    }
+    let (head, tail) = (&characters[..head], &characters[characters.len() - tail..]);
+    format!("{} ... {}", String::from_iter(head), String::from_iter(tail))
+}
+
+enum Role {
+    Standby(Standby),
+    Uploader(Box<Uploader>),
+}
+
+/// A member's part in one order.
+pub struct Shipper {
+    member: Member,
+    order: BackupOrder,
+    folder: String,
+    /// The order's newest mark that was seen.
+    mark: BackupMark,
+    log: LogReader,
+    press: Press,
+    role: Role,
+}
+
+impl Shipper {
+    /// `log` reads the member's own log. `random` draws tokens, and what encryption needs.
+    pub fn new(member: Member, order: BackupOrder, log: LogReader, random: StdRng) -> Self {
+        let (folder, press) = (names::folder(&order), Press { key: member.key.clone(), random });
+        Self { member, order, folder, mark: BackupMark::default(), log, press, role: Role::Standby(Standby::default()) }
+    }
+
+    /// The order, as it was last seen.
+    pub fn order(&self) -> &BackupOrder {
+        &self.order
+    }
+
+    /// Whether its order still runs.
+    pub fn is_wanted(&self, view: &BackupView) -> bool {
+        view.running().is_some_and(|(order, _)| order.run == self.order.run)
+    }
+
+    /// Does what is due. `depot`: that of the order's URL.
+    pub fn turn(&mut self, now: Now, view: &BackupView, depot: &dyn Depot) -> Turn {
+        if !self.is_wanted(view) {
+            return Turn::default();
+        }
+        self.follow(now, view);
+        if self.mark.is_superseded {
+            return Turn::default();
+        }
+
+        let Self { member, order, folder, mark, log, press, role } = self;
+        let mut work = Work { member, order, folder, view, now, depot, log, press };
+        match role {
+            Role::Standby(standby) => Turn { proposal: standby.turn(&mut work, mark), is_behind: false },
+            Role::Uploader(uploader) => uploader.turn(&mut work, mark),
+        }
+    }
+
+    /// Takes the role that the newest mark gives this member.
+    fn follow(&mut self, now: Now, view: &BackupView) {
+        let Some((order, mark)) = view.running().filter(|_| self.is_wanted(view)) else { return };
+        self.order.clone_from(order);
+        self.mark.clone_from(mark);
+
+        let uploads = mark.member == self.member.id && !mark.is_superseded;
+        match self.role {
+            Role::Standby(_) if uploads => self.role = Role::Uploader(Box::new(Uploader::new(&self.member, mark, now))),
+            Role::Uploader(_) if !uploads => self.role = Role::Standby(Standby::default()),
+            _ => {}
+        }
+    }
+
+    /// Uploads what is left. A member that stops does so even if it is not the uploader, since that may stop, too.
+    pub fn finish(mut self, end: End, now: Now, view: &BackupView, depot: &dyn Depot) -> Result<(), String> {
+        self.follow(now, view);
+        let Self { member, order, folder, mark, log, press, role } = &mut self;
+        let mut work = Work { member, order, folder, view, now, depot, log, press };
+        match role {
+            _ if mark.is_superseded => Ok(()),
+            // A member that replays its log passes through old orders, which must get nothing more.
+            Role::Uploader(uploader) if end == End::Order && !uploader.holds() => Ok(()),
+            Role::Uploader(uploader) => uploader.finish(end, &mut work, mark),
+            Role::Standby(_) if end == End::Order || view.is_covered_by(mark) => Ok(()),
+            Role::Standby(_) => Uploader::new(member, mark, now).finish(end, &mut work, mark),
+        }
+    }
+
+    fn uploader(&mut self) -> Option<&mut Uploader> {
+        match &mut self.role {
+            Role::Uploader(uploader) => Some(uploader),
+            Role::Standby(_) => None,
+        }
+    }
+
+    /// Whether this member may prune: it uploads, its cluster holds the order, and the newest copy is read back.
+    pub fn may_prune(&self) -> bool {
+        matches!(&self.role, Role::Uploader(uploader) if uploader.is_at_rest())
+    }
+
+    /// Whether the store is to be copied: there is no copy that the log leads on from, or a restore would take too long.
+    pub fn wants_copy(&self, now: Now) -> bool {
+        matches!(&self.role, Role::Uploader(uploader) if uploader.wants_copy(now))
+    }
+
+    /// A copy has ended. It counts when it is found in the storage.
+    pub fn copied(&mut self, now: Now, outcome: Result<(), String>) {
+        if let Some(uploader) = self.uploader() {
+            uploader.copied(now, outcome);
+        }
+    }
+
+    /// Pruning has ended.
+    pub fn pruned(&mut self, outcome: Result<Pruned, DepotError>) {
+        if let Some(uploader) = self.uploader() {
+            uploader.pruned(outcome);
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! A member that does not upload. It checks that it could, reports if not, and takes over when the uploader fails.
+
+use super::{CHECK_INTERVAL_MS, Failure, PROPOSAL_MS, Work, hold, shortened};
+use crate::key::id_of;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupMark, BackupReport};
+
+/// So long nothing may get on before another member takes over, ms: normally, when the uploader cannot be reached, and when it
+/// reports a problem.
+const PATIENCE_MS: u64 = 50_000;
+const PATIENCE_GONE_MS: u64 = 2_000;
+const PATIENCE_PROBLEM_MS: u64 = 10_000;
+/// The members do not move at the same time, ms.
+const STAGGER_MS: u64 = 250;
+/// One that lacks a part of the log waits so many times as long: others may have it.
+const LACKING_FACTOR: u64 = 5;
+/// Between two checks while the last one found a problem, ms.
+const RECHECK_MS: u64 = 3_000;
+/// A manifest that lacks so many tokens is not the one that the uploader writes.
+const TOKENS_BEHIND_MAX: u64 = 3;
+
+const APART: &str = "it does not find what the uploader wrote. Either the place was emptied, or the members do not share it: \
+    they all need the same folder or bucket";
+
+#[derive(Default)]
+pub(super) struct Standby {
+    /// The uploader, its progress, and since when that is as it is.
+    seen: Option<((u64, u64, i64), u64)>,
+    /// Why this member could not upload, and whether that is because it sees another place.
+    trouble: Option<(String, bool)>,
+    check_ms: u64,
+    /// Whether the last check could expect a manifest.
+    expected_manifest: bool,
+    proposed_ms: Option<u64>,
+}
+
+impl Standby {
+    pub(super) fn turn(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Option<Operation> {
+        let now_ms = work.now.ms;
+        // What an uploader with a problem does is no progress.
+        let progress =
+            if mark.problem.is_empty() { (mark.member, mark.index, mark.checked_unix_s) } else { (mark.member, 0, 0) };
+        let is_idle =
+            !work.view.has_tokens && work.view.is_covered_by(mark) && mark.problem.is_empty() && mark.member != 0;
+        let since_ms =
+            self.seen.filter(|(seen, _)| *seen == progress && !is_idle).map_or(now_ms, |(_, since_ms)| since_ms);
+        self.seen = Some((progress, since_ms));
+
+        if mark.member != 0 && (now_ms >= self.check_ms || mark.proven.is_some() != self.expected_manifest) {
+            self.check(work, mark);
+        }
+        if self.proposed_ms.is_some_and(|proposed_ms| now_ms < proposed_ms + PROPOSAL_MS) {
+            return None;
+        }
+
+        let proposal = if self.takes_over(work, mark, now_ms - since_ms) {
+            let claim = BackupMark { member: work.member.id, home: work.member.home, ..mark.clone() };
+            Some(work.proposal(mark, claim))
+        } else {
+            self.report(work)
+        };
+        proposal.inspect(|_| self.proposed_ms = Some(now_ms))
+    }
+
+    fn check(&mut self, work: &Work<'_>, mark: &BackupMark) {
+        self.expected_manifest = mark.proven.is_some();
+        let apart = || self.expected_manifest.then(|| (APART.to_owned(), true));
+        self.trouble = match work
+            .key_problem()
+            .map_or_else(|| hold::confirm(work, mark), |text| Err(Failure::Passing(text)))
+        {
+            Ok(manifest) if manifest.token_count + TOKENS_BEHIND_MAX <= mark.token_count && mark.problem.is_empty() => {
+                apart()
+            }
+            Err(Failure::NotHeld) => apart(),
+            Err(Failure::Passing(text)) => Some((shortened(&text), false)),
+            // The uploader deals with another cluster.
+            Ok(_) | Err(Failure::Superseded) => None,
+        };
+        self.check_ms = work.now.ms + if self.trouble.is_some() { RECHECK_MS } else { CHECK_INTERVAL_MS };
+    }
+
+    fn takes_over(&self, work: &mut Work<'_>, mark: &BackupMark, waited_ms: u64) -> bool {
+        let patience_ms = match mark {
+            BackupMark { member: 0, .. } => 0,
+            _ if matches!(self.trouble, Some((_, false))) => return false,
+            _ if work.now.is_uploader_gone => PATIENCE_GONE_MS,
+            BackupMark { problem, .. } if !problem.is_empty() => PATIENCE_PROBLEM_MS,
+            _ => PATIENCE_MS,
+        };
+        let Some(waited_ms) =
+            waited_ms.checked_sub(work.now.rank * STAGGER_MS).filter(|&waited_ms| waited_ms >= patience_ms)
+        else {
+            return false;
+        };
+
+        let next = work.log.read(mark.index + 1, work.view.applied.index, 1);
+        let has_log = next.is_ok_and(|next| next.first().is_none_or(|entry| entry.index == mark.index + 1));
+        has_log || waited_ms >= LACKING_FACTOR * patience_ms.clamp(STAGGER_MS, PATIENCE_PROBLEM_MS)
+    }
+
+    /// A report, if the cluster's is wrong or getting old.
+    fn report(&self, work: &Work<'_>) -> Option<Operation> {
+        let told = work.view.state.reports.iter().find(|report| report.member == work.member.id);
+        let is_current = match (told, &self.trouble) {
+            (None, None) => true,
+            (Some(told), Some((_, is_apart))) => {
+                told.is_apart == *is_apart && work.now.unix_s.abs_diff(told.unix_s) * 1_000 < CHECK_INTERVAL_MS
+            }
+            _ => false,
+        };
+        if is_current || !work.view.has_tokens {
+            return None;
+        }
+
+        let (problem, is_apart) = self.trouble.clone().unwrap_or_default();
+        let (subject, member, key_id) = (work.order.run, work.member.id, id_of(work.member.key.as_ref()));
+        let report = BackupReport { subject, member, unix_s: work.now.unix_s, problem, is_apart, key_id };
+        Some(Operation::BackupReport(Box::new(report)))
+    }
+}

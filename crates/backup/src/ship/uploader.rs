@@ -1,0 +1,427 @@
+//! The member that uploads: it holds the order, uploads the log, checks the storage, and tells the cluster what it found.
+//!
+//! Invariant: the copy in a mark was found in the storage, and what a mark calls proven was read back from there.
+
+use super::hold::{self, MOVED, TOKENS_MAX};
+use super::inventory::{Findings, Inventory};
+use super::log::LogUpload;
+use super::{CHECK_INTERVAL_MS, End, Failure, Member, Now, PROPOSAL_MS, Turn, Work, other_key, shortened};
+use crate::catalog::{self, Run};
+use crate::depot::DepotError;
+use crate::key::id_of;
+use crate::manifest;
+use crate::names::{self, BaseName, Name};
+use crate::object::ReadBack;
+use crate::piece::PieceError;
+use crate::retention::{self, Pruned};
+use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention};
+use rand::RngCore;
+
+/// Between two uploads while there are changes, ms.
+const UPLOAD_INTERVAL_MS: u64 = 2_000;
+/// Entries that change no data are uploaded when there are so many, since members keep them until then.
+const IDLE_ENTRIES_MAX: u64 = 1_024;
+/// Between two marks, ms.
+const MARK_INTERVAL_MS: u64 = 200;
+/// A long listing is repeated later: by a ms for each object, up to this, ms.
+const CHECK_INTERVAL_MS_MAX: u64 = 45_000;
+/// After the first failure the next attempt comes so soon; after others later, up to the longest pause, ms.
+const RETRY_MS: (u64, u64) = (500, 15_000);
+/// The same for copies of the store. Another member takes over sooner.
+const COPY_RETRY_MS: (u64, u64) = (15_000, 600_000);
+/// A member that has moved waits for the original to draw a token, in case it is a copy, ms.
+const MOVED_WAIT_MS: u64 = 45_000;
+/// The store is copied again when the log behind the last copy is as long as it, but not before this, bytes.
+const BASE_BYTES_MIN: u64 = 32 << 20;
+/// Or when the log has so many objects: a restore fetches each.
+const LOG_OBJECTS_MAX: u64 = 4_096;
+/// A manifest names at most so many damaged objects.
+const DAMAGED_MAX: usize = 1_024;
+
+/// Exponential back-off for one kind of work.
+#[derive(Default)]
+struct Attempts {
+    next_ms: u64,
+    failures: u32,
+    problem: Option<String>,
+}
+
+impl Attempts {
+    fn succeed(&mut self) {
+        (self.failures, self.problem) = (0, None);
+    }
+
+    fn back_off(&mut self, now_ms: u64, (shortest_ms, longest_ms): (u64, u64)) {
+        self.next_ms = now_ms + (shortest_ms << self.failures.min(10)).min(longest_ms);
+        self.failures += 1;
+    }
+
+    /// A single failure is not told: an object may have been pruned while it was read.
+    fn fail(&mut self, now_ms: u64, problem: &str) {
+        self.problem = (self.failures > 0).then(|| shortened(problem));
+        self.back_off(now_ms, RETRY_MS);
+    }
+}
+
+pub(super) struct Uploader {
+    /// The mark as it should be.
+    done: BackupMark,
+    /// Whether this process has written the manifest, and found no other cluster's objects.
+    holds: bool,
+    /// Until when it waits, because it may run on a copy.
+    moved_until_ms: Option<u64>,
+    /// A token that is not in the manifest yet.
+    token: Option<u64>,
+    /// The manifest as this process last wrote it.
+    written: BackupManifest,
+    survey_ms: u64,
+    inventory: Inventory,
+    log: LogUpload,
+    /// Whether it has uploaded anything. A mark of release 0.2.0 may claim a part of an entry that is not uploaded.
+    has_uploaded: bool,
+    checks: Attempts,
+    uploads: Attempts,
+    copies: Attempts,
+    prune_problem: Option<String>,
+    /// When it last proposed, and the mark that this was to follow.
+    proposed: Option<(u64, BackupMark)>,
+}
+
+impl Uploader {
+    pub(super) fn new(member: &Member, mark: &BackupMark, now: Now) -> Self {
+        let has_moved = mark.member == member.id && mark.home != 0 && mark.home != member.home;
+        Self {
+            done: mark.clone(),
+            holds: false,
+            moved_until_ms: has_moved.then_some(now.ms + MOVED_WAIT_MS),
+            token: None,
+            written: BackupManifest::default(),
+            survey_ms: 0,
+            inventory: Inventory::default(),
+            log: LogUpload::new(),
+            has_uploaded: mark.checked_unix_s != 0,
+            checks: Attempts::default(),
+            uploads: Attempts::default(),
+            copies: Attempts::default(),
+            prune_problem: None,
+            proposed: None,
+        }
+    }
+
+    pub(super) fn holds(&self) -> bool {
+        self.holds
+    }
+
+    pub(super) fn turn(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Turn {
+        if self.done.index < mark.index {
+            // A former process had it on its way.
+            *self = Self::new(work.member, mark, work.now);
+        }
+
+        let (problem, is_behind) = match work.key_problem().map_or_else(|| Ok(self.step(work, mark)), Err) {
+            Err(problem) => (Some(problem), false),
+            Ok(Ok(is_behind)) => (self.problem(), is_behind),
+            Ok(Err(Superseded)) => {
+                // The log takes this only if no mark came since, so a member that is behind cannot end its own cluster's backup.
+                let superseded = BackupMark { is_superseded: true, ..mark.clone() };
+                return Turn {
+                    proposal: work.view.has_tokens.then(|| work.proposal(mark, superseded)),
+                    is_behind: false,
+                };
+            }
+        };
+        // The last problem stands until everything has worked again.
+        if problem.is_some() || self.holds && self.checks.failures + self.uploads.failures == 0 {
+            self.done.problem = problem.unwrap_or_default();
+        }
+        let failed_copy = self.copies.problem.as_ref().filter(|_| self.done.base_index != 0);
+        self.done.warning = failed_copy.or(self.prune_problem.as_ref()).cloned().unwrap_or_default();
+
+        Turn { proposal: self.next_mark(work, mark).map(|next| work.proposal(mark, next)), is_behind }
+    }
+
+    fn problem(&self) -> Option<String> {
+        let failed_copy = self.copies.problem.as_ref().filter(|_| self.done.base_index == 0);
+        let failure = self.checks.problem.as_ref().or(self.uploads.problem.as_ref()).or(failed_copy);
+        failure.cloned().or_else(|| self.moved_until_ms.map(|_| MOVED.to_owned()))
+    }
+
+    /// The mark to propose, if it is time for one.
+    fn next_mark(&mut self, work: &Work<'_>, mark: &BackupMark) -> Option<BackupMark> {
+        // Only the log says which tokens the cluster knows.
+        let BackupMark { sequence, mut tokens, mut token_count, .. } = mark.clone();
+        if let Some(token) = self.token.filter(|&token| token != 0 && !tokens.contains(&token)) {
+            tokens.drain(..tokens.len().saturating_sub(TOKENS_MAX - 1));
+            tokens.push(token);
+            token_count += 1;
+        }
+        let next = BackupMark { sequence, tokens, token_count, ..self.done.clone() };
+
+        let is_early = self.proposed.as_ref().is_some_and(|(proposed_ms, before)| {
+            work.now.ms < proposed_ms + if before == mark { PROPOSAL_MS } else { MARK_INTERVAL_MS }
+        });
+        if next == *mark || is_early {
+            return None;
+        }
+        self.proposed = Some((work.now.ms, mark.clone()));
+        Some(next)
+    }
+
+    /// Checks and uploads, as far as each is due. Returns whether there is more to do at once.
+    fn step(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Superseded> {
+        let now_ms = work.now.ms;
+        if now_ms >= self.checks.next_ms {
+            match self.check(work, mark) {
+                Ok(true) => self.checks.succeed(),
+                Ok(false) => {}
+                Err(failure) => {
+                    self.survey_ms = 0;
+                    self.note(failure, now_ms, |uploader| &mut uploader.checks)?;
+                }
+            }
+        }
+        let is_reading = self.holds && self.checks.failures == 0 && self.inventory.is_reading();
+        if !self.holds || now_ms < self.uploads.next_ms {
+            return Ok(is_reading);
+        }
+
+        let idle_entries = work.view.applied.index.saturating_sub(self.done.index);
+        if work.view.is_covered_by(&self.done) && self.has_uploaded && idle_entries < IDLE_ENTRIES_MAX {
+            self.uploads.succeed();
+            return Ok(is_reading);
+        }
+        match self.upload(work, mark) {
+            Ok(is_behind) => {
+                self.uploads.succeed();
+                self.uploads.next_ms = if is_behind { now_ms } else { now_ms + UPLOAD_INTERVAL_MS };
+                Ok(is_behind || is_reading)
+            }
+            Err(failure) => self.note(failure, now_ms, |uploader| &mut uploader.uploads).map(|()| false),
+        }
+    }
+
+    fn note(&mut self, failure: Failure, now_ms: u64, of: fn(&mut Self) -> &mut Attempts) -> Result<(), Superseded> {
+        match failure {
+            Failure::Passing(problem) => of(self).fail(now_ms, &problem),
+            Failure::NotHeld => {
+                self.survey_ms = 0;
+                of(self).fail(now_ms, "the storage does not keep what is written to it");
+            }
+            Failure::Superseded => {
+                (self.holds, self.survey_ms) = (false, 0);
+                self.checks.fail(now_ms, "another cluster writes to this backup");
+                return Err(Superseded);
+            }
+        }
+        Ok(())
+    }
+
+    fn upload(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
+        let uploaded = self.log.next(work, mark, &mut self.done)?;
+        self.has_uploaded = true;
+        self.inventory.forget(&uploaded.removed);
+        if uploaded.follows_gap {
+            // Only a new copy of the store helps, unless there is one behind the gap.
+            self.lose(work);
+            self.survey_ms = 0;
+        }
+        Ok(uploaded.is_behind)
+    }
+
+    /// Lists the storage, writes the manifest once its token is committed, and reads objects back. Returns whether a whole round
+    /// has succeeded.
+    fn check(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
+        let retention = retention_of(work);
+        let is_due = work.now.ms >= self.survey_ms || self.holds && self.written.retention != Some(retention);
+        if is_due && (self.token.is_none() || work.now.ms >= self.survey_ms) {
+            self.survey(work, mark)?;
+        }
+
+        if let Some(token) = self.token.filter(|token| *token == 0 || mark.tokens.contains(token)) {
+            self.write_manifest(work, mark, token, false)?;
+            self.token = None;
+            if !self.holds {
+                hold::compare_history(work, &catalog::list(work.depot, work.folder)?, self.done.index)?;
+                self.holds = true;
+            }
+        }
+
+        if self.holds && self.inventory.read(work)? {
+            self.conclude(work);
+        }
+        Ok(self.token.is_none() && !self.inventory.is_reading())
+    }
+
+    fn survey(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<(), Failure> {
+        let known_damaged = match hold::confirm(work, mark) {
+            Ok(manifest) => manifest.damaged,
+            Err(Failure::NotHeld) => {
+                self.holds = false;
+                Vec::new()
+            }
+            Err(failure) => return Err(failure),
+        };
+        let run = catalog::list(work.depot, work.folder)?;
+        if !self.holds {
+            check_unnamed_key(work, &run)?;
+            hold::compare_history(work, &run, self.done.index)?;
+        }
+
+        self.survey_ms = work.now.ms + PROPOSAL_MS;
+        if self.moved_until_ms.is_some_and(|until_ms| work.now.ms < until_ms) {
+            return Ok(());
+        }
+        (self.moved_until_ms, self.done.home) = (None, work.member.home);
+
+        self.inventory.replace(run, self.done.index, &known_damaged, work.now.ms);
+        self.survey_ms = work.now.ms + (CHECK_INTERVAL_MS + self.inventory.objects() as u64).min(CHECK_INTERVAL_MS_MAX);
+        self.done.checked_unix_s = work.now.unix_s;
+        if work.view.is_covered_by(&self.done) {
+            self.done.covered_unix_s = work.now.unix_s;
+        }
+        self.token.get_or_insert_with(|| if work.view.has_tokens { work.press.random.next_u64().max(1) } else { 0 });
+        self.conclude(work);
+        Ok(())
+    }
+
+    /// Puts what the storage holds into the mark.
+    fn conclude(&mut self, work: &Work<'_>) {
+        let Findings { stretch, newest, proven, is_reading } = self.inventory.findings();
+        let (Some(stretch), Some((base, base_bytes, (log_bytes, log_objects)))) = (stretch, newest) else {
+            return self.lose(work);
+        };
+        (self.done.base_index, self.done.base_bytes) = (base.index, base_bytes);
+        (self.done.log_bytes, self.done.log_objects) = (log_bytes, log_objects);
+
+        // Pruning keeps a copy from before the time of which every revision is kept.
+        let has_shrunk = self.done.proven.is_some_and(|proven| proven.index < stretch.from.index);
+        if has_shrunk && stretch.from.unix_s > work.now.unix_s.saturating_sub(retention_of(work).all_s) {
+            self.done.lost_unix_s = work.now.unix_s;
+        }
+        if has_shrunk || !is_reading {
+            self.done.proven =
+                proven.map(|BaseName { index, revision, unix_s }| BackupCopy { index, revision, unix_s });
+        }
+        if proven.is_some() && self.copies.problem.is_none() && !self.needs_copy() {
+            self.copies = Attempts::default();
+        }
+
+        let damaged = self.inventory.damaged().take(DAMAGED_MAX).map(|(name, _)| name);
+        if self.holds && self.token.is_none() && damaged.ne(self.written.damaged.iter().map(String::as_str)) {
+            self.survey_ms = 0;
+        }
+    }
+
+    /// No copy in the storage leads to the newest upload.
+    fn lose(&mut self, work: &Work<'_>) {
+        if self.done.base_index != 0 {
+            self.done.lost_unix_s = work.now.unix_s;
+        }
+        (self.done.base_index, self.done.proven) = (0, None);
+    }
+
+    fn write_manifest(
+        &mut self,
+        work: &Work<'_>,
+        mark: &BackupMark,
+        token: u64,
+        has_ended: bool,
+    ) -> Result<(), Failure> {
+        match hold::confirm(work, mark) {
+            Ok(_) | Err(Failure::NotHeld) => {}
+            Err(failure) => return Err(failure),
+        }
+
+        // The token went through the log after the survey, so the view has every change from before it.
+        let covered_unix_s = if work.view.is_covered_by(&self.done) { self.done.covered_unix_s } else { 0 };
+        let manifest = BackupManifest {
+            cluster_id: work.member.cluster_id,
+            lineage: names::lineage(work.order),
+            member_name: work.member.name.clone(),
+            key_id: id_of(work.member.key.as_ref()),
+            retention: Some(retention_of(work)),
+            token,
+            token_count: mark.token_count,
+            index: self.done.index,
+            covered_unix_s: covered_unix_s.max(self.done.unix_s),
+            has_ended,
+            damaged: self.inventory.damaged().take(DAMAGED_MAX).map(|(name, _)| name.to_owned()).collect(),
+        };
+        manifest::write(work.depot, work.folder, &manifest)?;
+        self.written = manifest;
+        Ok(())
+    }
+
+    /// Uploads all that is left, and says in the manifest how far the backup goes.
+    pub(super) fn finish(&mut self, end: End, work: &mut Work<'_>, mark: &BackupMark) -> Result<(), String> {
+        if let Some(problem) = work.key_problem().or_else(|| self.moved_until_ms.map(|_| MOVED.to_owned())) {
+            return Err(problem);
+        }
+        self.upload_rest(end, work, mark).map_err(|failure| match failure {
+            Failure::Passing(problem) => problem,
+            Failure::NotHeld => "the backup is not in its place".to_owned(),
+            Failure::Superseded => "another cluster writes to this backup".to_owned(),
+        })
+    }
+
+    fn upload_rest(&mut self, end: End, work: &mut Work<'_>, mark: &BackupMark) -> Result<(), Failure> {
+        while !work.view.is_covered_by(&self.done) && self.upload(work, mark)? {}
+        if !self.holds {
+            return Ok(());
+        }
+
+        // Only a member that has every change can vouch for the time.
+        self.done.covered_unix_s = if end == End::Member { self.written.covered_unix_s } else { work.now.unix_s };
+        self.write_manifest(work, mark, self.written.token, end == End::Order)
+    }
+
+    fn needs_copy(&self) -> bool {
+        let BackupMark { base_index, base_bytes, log_bytes, log_objects, .. } = self.done;
+        base_index == 0 || log_bytes >= base_bytes.max(BASE_BYTES_MIN) || log_objects >= LOG_OBJECTS_MAX
+    }
+
+    /// Whether it has read back what the newest moment needs, and the manifest names what is damaged.
+    pub(super) fn is_at_rest(&self) -> bool {
+        self.holds && self.survey_ms != 0 && self.token.is_none() && !self.inventory.is_reading()
+    }
+
+    pub(super) fn wants_copy(&self, now: Now) -> bool {
+        self.holds && self.survey_ms != 0 && now.ms >= self.copies.next_ms && self.needs_copy()
+    }
+
+    pub(super) fn copied(&mut self, now: Now, outcome: Result<(), String>) {
+        // The pause also follows a success, in case the storage loses or damages every copy.
+        self.copies.back_off(now.ms, COPY_RETRY_MS);
+        self.copies.problem = outcome.err().map(|error| shortened(&format!("cannot copy the store: {error}")));
+        self.survey_ms = 0;
+    }
+
+    pub(super) fn pruned(&mut self, outcome: Result<Pruned, DepotError>) {
+        let failure = outcome.map_or_else(Some, |pruned| {
+            self.done.key_ids = pruned.key_ids;
+            pruned.failure
+        });
+        self.prune_problem = failure.map(|error| shortened(&format!("old objects cannot be removed: {error}")));
+    }
+}
+
+/// Another cluster has written to the order's folder.
+struct Superseded;
+
+fn retention_of(work: &Work<'_>) -> BackupRetention {
+    work.order.retention.unwrap_or(retention::DEFAULT)
+}
+
+/// An order of release 0.2.0 does not name its key, so the member's own must open the newest copy.
+fn check_unnamed_key(work: &Work<'_>, run: &Run) -> Result<(), Failure> {
+    let Some(&base) = run.bases.last().filter(|_| work.order.encrypted && work.order.key_id == 0) else {
+        return Ok(());
+    };
+    let mut read_back = ReadBack::new(run.object(Name::Base(base)).clone(), work.member.key.clone());
+    match read_back.step(work.depot)? {
+        Some(Err(PieceError::WrongKey | PieceError::OtherKey { .. })) => {
+            Err(Failure::Passing(other_key(id_of(work.member.key.as_ref()), None)))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,185 @@
+//! Two members upload one log to a depot that fails, take over from each other, and lose parts of the log. Every moment that the
+//! objects promise is restored, and compared with what the members' store was then.
+
+mod claims;
+mod scene;
+
+use quorate_backup::choice::Target;
+use quorate_backup::depot::Depot;
+use quorate_backup::memory_depot::MemoryDepot;
+use quorate_backup::names::{LogName, Name, folder};
+use quorate_backup::piece::Press;
+use quorate_proto::Message;
+use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
+use quorate_proto::quoratepb::BackupPiece;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_testing::SeededRandom;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use scene::Scene;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+fn puts(count: usize) -> Vec<Operation> {
+    let put = |number| PutRequest { key: format!("key-{number}").into(), value: "v".into(), ..PutRequest::default() };
+    (0..count).map(put).map(Operation::Put).collect()
+}
+
+#[test]
+fn every_promised_moment_is_given_back_as_it_was() {
+    let (mut restored, mut gaps, mut takeovers) = (0, 0, 0);
+    for seed in 0..40 {
+        let random = &mut SeededRandom::new(seed);
+        let mut scene = Scene::new(seed, seed % 3 == 0);
+        let held_bytes_max = if seed % 2 == 0 { 8 << 10 } else { 1 << 30 };
+        for turn in 0..60 {
+            scene.unix_s += random.below(12) as i64;
+            (0..random.below(6)).for_each(|_| scene.change(random));
+            scene.note_time();
+            // Half of the members have no room for what they write meanwhile.
+            scene.ship(random, (20..40).contains(&turn));
+            scene.machines.iter_mut().for_each(|machine| machine.tidy(held_bytes_max));
+        }
+        // The depot is well again, and the rest gets there.
+        scene.pass(300, random);
+        assert_eq!(scene.health().problem, None, "seed {seed}");
+        scene.assert_restored(&format!("seed {seed}"));
+
+        let stretches = scene.run().stretches();
+        gaps += stretches.len() - 1;
+        takeovers += usize::from(scene.mark().member == 2);
+        for _ in 0..12 {
+            let stretch = stretches[random.below(stretches.len() as u64) as usize];
+            let span = (stretch.revision - stretch.from.revision) as u64;
+            let wanted = stretch.from.revision + random.below(span + 1) as i64;
+            let found = scene.restore(Target::Revision(wanted)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            assert_eq!(found.revision, wanted, "seed {seed}");
+            // Some revisions lie within an entry, where nobody looked.
+            let had = scene.history.values().filter(|known| (known.revision, known.keys.1) == (wanted, found.keys.1));
+            had.for_each(|known| assert_eq!(known.keys, found.keys, "seed {seed}, revision {wanted}"));
+            let span = (stretch.until_s - stretch.since_s()) as u64;
+            let wanted = stretch.since_s() + random.below(span + 1) as i64;
+            let found = scene.restore(Target::Time(wanted)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+            assert!(found.unix_s < wanted, "seed {seed}: {found:?} is later than {wanted}");
+            let in_time = scene.history.values().rfind(|known| known.unix_s < wanted).expect("there is one");
+            assert!(
+                in_time.digest == found.digest || wanted == in_time.unix_s + 1,
+                "seed {seed}: {found:?} lacks {in_time:?}"
+            );
+            restored += 2;
+        }
+    }
+    assert!(restored > 900 && gaps > 3 && takeovers > 3, "{restored} restored, {gaps} gaps, {takeovers} takeovers");
+}
+
+#[test]
+fn a_spell_with_wrong_clocks_affects_no_other_moment() {
+    for (seed, ahead_s) in [(0, 600), (1, 86_400), (2, -900)] {
+        let random = &mut SeededRandom::new(seed);
+        let mut scene = Scene::new(seed, false);
+        for turn in 0..120 {
+            scene.unix_s += 3;
+            scene.ahead_s = if (20..25).contains(&turn) { ahead_s } else { 0 };
+            scene.change(random);
+            scene.note_time();
+            scene.ship(random, false);
+        }
+
+        for wanted in [1_045, 1_120, 1_200, 1_300] {
+            let found = scene.restore(Target::Time(wanted)).expect("it is restored");
+            assert!((wanted - 3..wanted).contains(&found.unix_s), "{ahead_s} s ahead: {found:?} for {wanted}");
+        }
+    }
+}
+
+#[test]
+fn a_revision_comes_back_with_the_users_that_were_added_before_the_next() {
+    let (mut scene, random) = (Scene::new(1, false), &mut SeededRandom::new(1));
+    let user = |name: &str| {
+        Operation::AuthUserAdd(AuthUserAddRequest {
+            name: name.to_owned(),
+            hashed_password: "hash".to_owned(),
+            ..Default::default()
+        })
+    };
+    scene.pass(5, random);
+
+    let mut wanted = Vec::new();
+    for name in ["a", "b"] {
+        scene.commit(puts(3));
+        scene.commit(vec![user(name)]);
+        wanted.push(scene.newest().clone());
+    }
+    scene.pass(5, random);
+    for known in wanted {
+        assert_eq!(scene.restore(Target::Revision(known.revision)).unwrap().digest, known.digest);
+    }
+}
+
+#[test]
+fn the_uploader_sees_only_whole_entries() {
+    const COMMANDS: usize = 3_000;
+    let mut scene = Scene::new(1, false);
+    let (reader, is_over) = (scene.machines[0].store.reader(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Relaxed) {
+                let applied = reader.backup().applied;
+                assert_eq!(applied.revision, 1 + (applied.index as i64 - 1) * COMMANDS as i64);
+            }
+        });
+        (0..5).for_each(|_| scene.commit(puts(COMMANDS)));
+        is_over.store(true, Relaxed);
+    });
+}
+
+/// Release 0.2.0 noted the store as it was behind any 64 commands of the next entry.
+#[test]
+fn a_digest_of_the_last_release_may_be_from_the_middle_of_an_entry() {
+    for (commands, is_accepted) in [(128, true), (100, false)] {
+        let (mut scene, random) = (Scene::new(1, false), &mut SeededRandom::new(1));
+        scene.pass(5, random);
+        scene.commit(puts(1));
+        let mut halfway = scene.cloned();
+        halfway.commit(puts(commands));
+        scene.commit(puts(200));
+
+        let (first, last) = (scene.mark().index + 1, scene.entries.len() as u64);
+        for (first, last, noted) in [(first, last - 1, halfway.newest()), (last, last, scene.newest())] {
+            let (run, revision, digest, unix_s) = (scene.order.run, noted.revision, noted.digest, scene.unix_s);
+            let entries = &scene.entries[first as usize - 1..last as usize];
+            let body: Vec<u8> = entries.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
+            let head = BackupPiece { run, first, last, revision, digest, unix_s, ..BackupPiece::default() };
+            let piece = Press { key: None, random: StdRng::seed_from_u64(0) }.make(head, &body);
+            scene
+                .depot
+                .put(&Name::Log(LogName { first, last, revision, unix_s }).path(&folder(&scene.order)), piece)
+                .unwrap();
+        }
+        assert_eq!(scene.restore(Target::End).ok().map(|end| end.digest), is_accepted.then_some(scene.newest().digest));
+    }
+}
+
+/// Backups that release 0.2.0 wrote.
+#[test]
+fn recorded_backups_are_read() {
+    for (name, encrypted, digest) in
+        [("version1", false, 14_568_416_367_357_796_229), ("version1-encrypted", true, 14_568_416_367_357_796_229)]
+    {
+        let folder = Path::new("tests/testdata").join(name);
+        let mut scene = Scene::new(7, encrypted);
+        scene.depot = MemoryDepot::default();
+        for path in files(&folder) {
+            let object = path.strip_prefix(&folder).expect("it is below").to_str().expect("a plain name");
+            scene.depot.put(object, std::fs::read(&path).expect("it can be read").into()).expect("it works");
+        }
+        let (store, reached) = scene.fill(Target::End).unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert_eq!((store.reader().stats().digest, reached.compared > 0), (digest, true), "{name}");
+    }
+}
+
+/// The files below a folder.
+fn files(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).expect("the recorded folder").flatten();
+    entries.flat_map(|entry| if entry.path().is_dir() { files(&entry.path()) } else { vec![entry.path()] }).collect()
+}

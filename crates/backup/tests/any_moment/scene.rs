@@ -1,0 +1,319 @@
+//! A cluster of two members with real logs and stores, but without the consensus between them.
+
+use quorate_backup::base;
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Target, Wish};
+use quorate_backup::health::Health;
+use quorate_backup::key::{Key, id_of};
+use quorate_backup::memory_depot::{Fault, MemoryDepot};
+use quorate_backup::piece::Press;
+use quorate_backup::restore::{Reached, Source};
+use quorate_backup::ship::{self, Now, Shipper};
+use quorate_node::api::{HardState, Persist};
+use quorate_node::replay;
+use quorate_node::wal::{Identity, LogReader, Wal, WalConfig};
+use quorate_proto::Message;
+use quorate_proto::etcdserverpb::{
+    AuthUserAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, Member, PutRequest,
+};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{
+    BackupMark, BackupOrder, Command, CommandBatch, ConfState, FeatureLevelSet, LogEntry, TimeMark, V2Change,
+};
+use quorate_store::disk::Disk;
+use quorate_store::revlog::RevLogConfig;
+use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::{MemoryDisk, SeededRandom};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 4 << 10, buffer_bytes: 512 };
+const CLUSTER_ID: u64 = 5;
+
+pub(crate) fn key() -> Key {
+    Key::of(b"0123456789abcdef0123456789abcdef").expect("long enough")
+}
+
+fn bootstrap() -> Bootstrap {
+    let members = (1..=2).map(|id| Member { id, name: format!("m{id}"), ..Member::default() }).collect();
+    Bootstrap { members, conf_state: ConfState { voters: vec![1, 2], ..ConfState::default() } }
+}
+
+pub(crate) struct Machine {
+    disk: Arc<dyn Disk>,
+    wal: Wal,
+    pub(crate) store: Store,
+    pub(crate) member: ship::Member,
+    /// `None` until its process has seen the order.
+    pub(crate) shipper: Option<Shipper>,
+    /// Where it finds the order's place.
+    pub(crate) depot: MemoryDepot,
+}
+
+impl Machine {
+    fn new(id: u64, seed: u64, key: Option<Key>, depot: MemoryDepot) -> Self {
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::seeded(seed));
+        let config = WalConfig { segment_bytes: 8 << 10, sync: true, keeps_spares: true, mark_seed: seed };
+        let identity = Identity { cluster_id: CLUSTER_ID, member_id: id };
+        let (wal, _) = Wal::open(disk.clone(), "wal", config, identity).expect("a new log");
+        let store =
+            Store::open(disk.clone(), "store", StoreConfig { revlog: REVLOG }, bootstrap()).expect("a new store");
+        let member = ship::Member { id, name: format!("m{id}"), cluster_id: CLUSTER_ID, home: id, key };
+        Self { disk, wal, store, member, shipper: None, depot }
+    }
+
+    fn take(&mut self, entry: &LogEntry) {
+        let hard_state = HardState { term: entry.term, vote: 1, commit: entry.index - 1 };
+        let persist = Persist { hard_state: Some(hard_state), entries: vec![entry.clone()], ..Persist::default() };
+        self.wal.append(&[persist]).expect("the disk works");
+        replay::apply(&mut self.store, entry.clone()).expect("the disk works");
+    }
+
+    /// The log goes as soon as the backup has it, and earlier where there is no room.
+    pub(crate) fn tidy(&mut self, held_bytes_max: u64) {
+        let view = self.store.reader().backup();
+        let from = view.running().map_or(u64::MAX, |(_, mark)| mark.index + 1);
+        self.wal.hold(from, held_bytes_max).expect("the disk works");
+        self.wal.truncate(view.applied.index.saturating_sub(3)).expect("the disk works");
+        while self.store.maintain(1 << 20).expect("the disk works") {}
+    }
+}
+
+/// What the members had at one moment.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Known {
+    pub(crate) unix_s: i64,
+    pub(crate) revision: i64,
+    /// Of keys, v2 keys, users and leases.
+    pub(crate) digest: u64,
+    /// Of all keys and their history, and what that is compacted to.
+    pub(crate) keys: (u32, i64),
+}
+
+impl Known {
+    fn of(store: &Store, unix_s: i64) -> Self {
+        let stats = store.reader().stats();
+        let hash = store.reader().hash_kv(0).expect("all can be read");
+        Self { unix_s, revision: stats.revision, digest: stats.digest, keys: (hash.hash, hash.compact_revision) }
+    }
+}
+
+pub(crate) struct Scene {
+    pub(crate) machines: Vec<Machine>,
+    pub(crate) depot: MemoryDepot,
+    pub(crate) order: BackupOrder,
+    pub(crate) entries: Vec<LogEntry>,
+    /// By index.
+    pub(crate) history: BTreeMap<u64, Known>,
+    pub(crate) unix_s: i64,
+    /// How far the members' clocks are ahead of `unix_s`.
+    pub(crate) ahead_s: i64,
+    leases: i64,
+}
+
+impl Scene {
+    pub(crate) fn new(seed: u64, encrypted: bool) -> Self {
+        let key = encrypted.then(key);
+        let order = BackupOrder {
+            run: seed + 1,
+            unix_s: 1_000,
+            encrypted,
+            key_id: id_of(key.as_ref()),
+            ..BackupOrder::default()
+        };
+        let mut scene = Self::empty(seed, order.clone(), MemoryDepot::default());
+        scene.commit(vec![
+            Operation::FeatureLevelSet(FeatureLevelSet { level: 3 }),
+            Operation::BackupOrder(Box::new(order)),
+        ]);
+        scene
+    }
+
+    fn empty(seed: u64, order: BackupOrder, depot: MemoryDepot) -> Self {
+        let machines =
+            (1..=2).map(|id| Machine::new(id, seed * 2 + id, order.encrypted.then(key), depot.clone())).collect();
+        Self {
+            machines,
+            depot,
+            order,
+            entries: Vec::new(),
+            history: BTreeMap::new(),
+            unix_s: 1_000,
+            ahead_s: 0,
+            leases: 0,
+        }
+    }
+
+    /// A second cluster on copies of the data folders.
+    pub(crate) fn cloned(&self) -> Self {
+        let mut clone = Self {
+            unix_s: self.unix_s,
+            leases: self.leases,
+            ..Self::empty(99, self.order.clone(), self.depot.clone())
+        };
+        self.entries.iter().for_each(|entry| clone.take(entry.clone()));
+        clone
+    }
+
+    pub(crate) fn commit(&mut self, operations: Vec<Operation>) {
+        let commands =
+            operations.into_iter().map(|operation| Command { operation: Some(operation), ..Command::default() });
+        let data = CommandBatch { commands: commands.collect() }.encode_to_vec().into();
+        let index = self.entries.len() as u64 + 1;
+        self.take(LogEntry { term: 1 + index / 50, index, data, ..LogEntry::default() });
+    }
+
+    fn take(&mut self, entry: LogEntry) {
+        self.machines.iter_mut().for_each(|machine| machine.take(&entry));
+        let digest = self.machines[0].store.reader().stats().digest;
+        assert_eq!(digest, self.machines[1].store.reader().stats().digest);
+
+        let unchanged = self.history.values().last().filter(|last| last.digest == digest).cloned();
+        let known = unchanged.unwrap_or_else(|| Known::of(&self.machines[0].store, 0));
+        self.history.insert(entry.index, Known { unix_s: self.unix_s, ..known });
+        self.entries.push(entry);
+    }
+
+    pub(crate) fn newest(&self) -> &Known {
+        self.history.values().last().expect("the order is an entry")
+    }
+
+    pub(crate) fn note_time(&mut self) {
+        self.commit(vec![Operation::TimeMark(TimeMark { unix_s: self.unix_s + self.ahead_s, ..TimeMark::default() })]);
+    }
+
+    pub(crate) fn change(&mut self, random: &mut SeededRandom) {
+        let operations = (0..1 + random.below(4)).map(|_| {
+            let key: bytes::Bytes = format!("key-{:03}", random.below(12)).into();
+            match random.below(12) {
+                0 => Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+                1 => {
+                    self.leases += 1;
+                    Operation::LeaseGrant(LeaseGrantRequest { id: self.leases, ttl: 60 })
+                }
+                2 => Operation::V2Change(Box::new(V2Change {
+                    path: format!("/1/node-{}", random.below(5)).into(),
+                    value: "v2".into(),
+                    ..V2Change::default()
+                })),
+                3 => Operation::AuthUserAdd(AuthUserAddRequest {
+                    name: format!("user-{}", random.below(50)),
+                    hashed_password: "hash".to_owned(),
+                    ..Default::default()
+                }),
+                4 => Operation::Compact(CompactionRequest {
+                    revision: self.history.values().last().map_or(1, |known| known.revision - 3),
+                    physical: false,
+                }),
+                _ => {
+                    let lease = if random.one_in(4) { self.leases } else { 0 };
+                    let value = vec![b'v'; random.below(400) as usize].into();
+                    Operation::Put(PutRequest { key, value, lease, ..Default::default() })
+                }
+            }
+        });
+        let operations = operations.collect();
+        self.commit(operations);
+    }
+
+    /// The members' turns, while the depot fails now and then and proposals get lost.
+    pub(crate) fn ship(&mut self, random: &mut SeededRandom, is_down: bool) {
+        for member in 0..self.machines.len() {
+            self.depot.fail(match random.below(8) {
+                _ if is_down => Fault::Refused,
+                0 => Fault::Refused,
+                1 => Fault::AnswerLost,
+                _ => Fault::None,
+            });
+            if let Some(operation) = self.turn(member, random).filter(|_| !random.one_in(8)) {
+                self.commit(vec![operation]);
+            }
+        }
+        self.depot.fail(Fault::None);
+    }
+
+    /// Lets time pass without new faults.
+    pub(crate) fn pass(&mut self, seconds: i64, random: &mut SeededRandom) {
+        for _ in 0..seconds {
+            self.unix_s += 1;
+            for member in 0..self.machines.len() {
+                if let Some(operation) = self.turn(member, random) {
+                    self.commit(vec![operation]);
+                }
+            }
+        }
+    }
+
+    /// One member's turn; if it wants to copy its store, it does.
+    fn turn(&mut self, number: usize, random: &mut SeededRandom) -> Option<Operation> {
+        let now = Now {
+            ms: self.unix_s as u64 * 1_000,
+            unix_s: self.unix_s + self.ahead_s,
+            rank: number as u64,
+            ..Now::default()
+        };
+        let Machine { disk, store, member, shipper, depot, .. } = &mut self.machines[number];
+        let seed = random.below(u64::MAX);
+        let shipper = shipper.get_or_insert_with(|| {
+            Shipper::new(
+                member.clone(),
+                self.order.clone(),
+                LogReader::new(disk.clone(), "wal"),
+                StdRng::seed_from_u64(seed),
+            )
+        });
+
+        let proposal = shipper.turn(now, &store.reader().backup(), depot).proposal;
+        if shipper.wants_copy(now) {
+            let press = &mut Press { key: member.key.clone(), random: StdRng::seed_from_u64(seed) };
+            let written = base::write(depot, &self.order, CLUSTER_ID, &store.moment(), self.unix_s, press);
+            shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
+        }
+        proposal
+    }
+
+    pub(crate) fn mark(&self) -> BackupMark {
+        self.machines[0].store.reader().backup().state.mark.expect("there is an order")
+    }
+
+    /// What `ctl backup status` would say.
+    pub(crate) fn health(&self) -> Health {
+        Health::of(&self.machines[0].store.reader().backup(), self.unix_s, |id| Some(format!("m{id}")))
+    }
+
+    pub(crate) fn run(&self) -> Run {
+        survey(&self.depot).expect("it lists").pop().expect("there is an order")
+    }
+
+    /// Restores as the command does: without the objects that turn out to be damaged.
+    pub(crate) fn fill(&self, target: Target) -> Result<(Store, Reached), String> {
+        let (runs, mut wish) = (survey(&self.depot).expect("it lists"), Wish::new(target, self.unix_s));
+        loop {
+            let plan = wish.plan(&runs)?;
+            let source = Source::new(&self.depot, self.order.encrypted.then(key), &plan);
+            match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
+                Ok(restored) => return Ok(restored),
+                Err(error) => match source.culprit(&error).filter(|_| !error.to_string().contains("differs")) {
+                    Some(name) => drop(wish.excluded.insert(name)),
+                    None => return Err(error.to_string()),
+                },
+            }
+        }
+    }
+
+    pub(crate) fn restore(&self, target: Target) -> Result<Known, String> {
+        let (store, reached) = self.fill(target)?;
+        let stats = store.reader().stats();
+        assert_eq!((reached.index, reached.revision), (stats.applied_index, stats.revision));
+        Ok(Known::of(&store, self.history[&reached.index].unix_s))
+    }
+
+    /// Checks that a restore of the end gives what the members have.
+    #[track_caller]
+    pub(crate) fn assert_restored(&self, case: &str) {
+        let end = self.restore(Target::End).unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert_eq!(Known { unix_s: 0, ..end }, Known { unix_s: 0, ..self.newest().clone() }, "{case}");
+    }
+}

@@ -1,0 +1,60 @@
+//! `--keep`, `--keep-hourly` and `--keep-daily`, which `ctl backup start` and `backup prune` share.
+
+use quorate_proto::quoratepb::BackupRetention;
+use quorate_text::duration_text;
+use quorate_text::flags::{Flag, Kind, Values};
+use std::time::Duration;
+
+pub(crate) const KEEP: Flag = Flag::new("keep", Kind::Duration, "How long every revision is kept (at first 168h)");
+pub(crate) const KEEP_HOURLY: Flag =
+    Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept (at first 720h)");
+pub(crate) const KEEP_DAILY: Flag =
+    Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept (at first 8760h)");
+
+/// The times that the flags name, s.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Given([Option<i64>; 3]);
+
+impl Given {
+    /// The error is for users.
+    pub(crate) fn read(values: &Values) -> Result<Self, String> {
+        let mut given = [None; 3];
+        for (seconds, name) in given.iter_mut().zip(["keep", "keep-hourly", "keep-daily"]) {
+            // A negative duration reads as zero, which would remove everything.
+            if values.given(name).is_some_and(|text| text.starts_with('-')) {
+                return Err(format!("--{name} must not be negative"));
+            }
+            *seconds =
+                values.is_given(name).then(|| i64::try_from(values.duration(name).as_secs()).unwrap_or(i64::MAX));
+        }
+        Ok(Self(given))
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self.0 == [None; 3]
+    }
+
+    pub(crate) fn is_complete(self) -> bool {
+        !self.0.contains(&None)
+    }
+
+    /// `kept` with these times in place of its own.
+    pub(crate) fn over(self, kept: BackupRetention) -> BackupRetention {
+        let [all_s, hourly_s, daily_s] = self.0;
+        BackupRetention {
+            all_s: all_s.unwrap_or(kept.all_s),
+            hourly_s: hourly_s.unwrap_or(kept.hourly_s),
+            daily_s: daily_s.unwrap_or(kept.daily_s),
+        }
+    }
+}
+
+/// A retention as people read it.
+pub(crate) fn describe(retention: BackupRetention) -> String {
+    let BackupRetention { all_s, hourly_s, daily_s } = retention;
+    let [all, hourly, daily] = [all_s, hourly_s, daily_s].map(|seconds| {
+        let text = duration_text(Duration::from_secs(seconds.unsigned_abs()));
+        text.strip_suffix("h0m0s").map_or_else(|| text.clone(), |hours| format!("{hours}h"))
+    });
+    format!("everything for {all}, each hour for {hourly}, each day for {daily}")
+}

@@ -1,0 +1,107 @@
+//! `backup verify`: restores a moment. Without `--to` it also reads the order's other objects, and looks for gaps.
+
+use super::chosen;
+use crate::ctl::failure::Failure;
+use crate::point::now_s;
+use crate::restored::{Found, Restored};
+use quorate_backup::catalog::{Run, Stretch};
+use quorate_backup::choice::{Target, time};
+use quorate_backup::depot::{Depot, Listed};
+use quorate_backup::names::Name;
+use quorate_backup::object::ReadBack;
+use quorate_backup::retention;
+use quorate_text::counted;
+use quorate_text::flags::Values;
+use std::collections::BTreeMap;
+
+/// The first copy of an order is taken within this time of its first upload, s.
+const FIRST_COPY_S: i64 = 2;
+
+pub(super) fn verify(values: &Values) -> Result<(), Failure> {
+    let mut found = chosen(values, 1)?;
+    let planned = found.order().clone();
+    let (restored, outcome) = Restored::of(&mut found)?;
+    outcome.tell_notes();
+
+    let is_of_all = outcome.plan.target == Target::End;
+    let damaged = if is_of_all { damaged(&found, &planned)? } else { BTreeMap::new() };
+    let gaps = if is_of_all { gaps(&planned.only(|path| !damaged.contains_key(path))) } else { Vec::new() };
+    let verdict =
+        if is_of_all && damaged.is_empty() && gaps.is_empty() { "The backup is whole" } else { "That moment is sound" };
+    println!(
+        "{verdict}: restored revision {} with {}, and compared it with the members' data at {}.",
+        outcome.reached.revision,
+        counted(restored.store().reader().stats().keys, "key"),
+        counted(outcome.reached.compared, "moment")
+    );
+    println!("It is {}.", outcome.moment());
+    gaps.iter().for_each(|gap| println!("{gap}"));
+    damaged.iter().for_each(|(name, reason)| println!("{name}: {reason}"));
+
+    // What the members know of, they have made up for with a new copy.
+    let known = planned.manifest.as_ref().map_or(&[][..], |manifest| &manifest.damaged);
+    match damaged.keys().filter(|name| !known.contains(name)).count() {
+        0 => Ok(()),
+        count => Err(Failure::failed(format!("{} cannot be read: check the storage", counted(count as u64, "object")))),
+    }
+}
+
+/// Reads the objects that the restore did not. Returns what is wrong with each that is damaged.
+fn damaged(found: &Found, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
+    let (base, logs) = (found.plan.base, found.plan.run.behind(found.plan.base.index));
+    let was_read = |name: &Name| match name {
+        Name::Base(other) => *other == base,
+        Name::Log(log) => logs.binary_search(log).is_ok(),
+    };
+
+    let mut damaged = BTreeMap::new();
+    for object in run.names().filter(|name| !was_read(name)).map(|name| run.object(name)) {
+        if let Some(reason) = damage_of(found, run, object)? {
+            damaged.insert(object.name.clone(), reason);
+        }
+    }
+    Ok(damaged)
+}
+
+fn damage_of(found: &Found, run: &Run, object: &Listed) -> anyhow::Result<Option<String>> {
+    let mut read_back = ReadBack::new(object.clone(), found.key.clone());
+    loop {
+        match read_back.step(&found.depot) {
+            Ok(None) => {}
+            Ok(Some(verdict)) => return Ok(verdict.err().map(|reason| reason.to_string())),
+            // The members may have joined or pruned it meanwhile.
+            Err(_) if found.depot.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => {
+                return Ok(None);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// The gaps in the time of which every revision is to be kept.
+fn gaps(run: &Run) -> Vec<String> {
+    let retention = run.manifest.as_ref().and_then(|manifest| manifest.retention).unwrap_or(retention::DEFAULT);
+    let is_unplanned = |stretch: &Stretch| stretch.from.unix_s > now_s().saturating_sub(retention.all_s);
+    let stretches = run.stretches();
+
+    let mut gaps = Vec::new();
+    for (position, stretch) in stretches.iter().enumerate().filter(|(_, stretch)| is_unplanned(stretch)) {
+        let (revision, since) = (stretch.from.revision, time(stretch.since_s()));
+        if let Some(before) = stretches[..position].last() {
+            let until = time(before.until_s);
+            gaps.push(format!(
+                "There is a gap between revision {} at {until} and revision {revision} at {since}.",
+                before.revision
+            ));
+        } else if run
+            .logs
+            .iter()
+            .any(|log| log.last < stretch.from.index && log.unix_s + FIRST_COPY_S < stretch.from.unix_s)
+        {
+            gaps.push(format!(
+                "Nothing before revision {revision} at {since} can be restored: a copy of the store is missing."
+            ));
+        }
+    }
+    gaps
+}

@@ -1,0 +1,238 @@
+//! Orders that start, change and stop a backup: those of clients, and those of `--quorate-backup-to`.
+//!
+//! Invariant: an order changes only what was asked for. Retention, encryption and lineage pass from each order to the next.
+
+use super::trial::{self, Outcome};
+use super::{Backup, LOOK_INTERVAL, unix_s};
+use quorate_backup::key::describe;
+use quorate_backup::ship::is_contested;
+use quorate_backup::{names, retention};
+use quorate_member::board::CallError;
+use quorate_member::{beat, feature_level};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest};
+use quorate_store::feature_level::FeatureLevel;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// How long `stop` waits for the last changes to be uploaded.
+const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(20);
+/// Between two looks at that.
+const UPLOAD_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Why there is no order.
+pub(crate) enum Refusal {
+    /// The request lacks something.
+    Invalid(&'static str),
+    /// The cluster or the place does not allow it.
+    Impossible(String),
+    Call(CallError),
+}
+
+/// An order to propose, and what its caller must hear although it is carried out.
+pub(crate) type Wanted = (BackupOrder, Option<String>);
+
+/// The newest order and its mark. The order names its lineage, or none if that may be another cluster's.
+fn current(backup: &Backup) -> (BackupOrder, BackupMark) {
+    let state = backup.backend.reader().backup().state;
+    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
+    let is_own = !is_contested(&mark) && !backup.begins_anew.load(Relaxed);
+    (BackupOrder { lineage: if is_own { names::lineage(&order) } else { 0 }, ..order }, mark)
+}
+
+/// The order after `last`. A restore takes the order with the latest time, so that must rise even if the clocks were set back.
+fn successor(last: &BackupOrder, url: &str, unix_s: i64) -> BackupOrder {
+    let run = rand::random::<u64>().max(1);
+    BackupOrder {
+        url: url.to_owned(),
+        run,
+        unix_s: unix_s.max(last.unix_s.saturating_add(1)),
+        retention: last.retention.or(Some(retention::DEFAULT)),
+        lineage: if last.lineage == 0 { run } else { last.lineage },
+        ..last.clone()
+    }
+}
+
+fn with_key(order: BackupOrder, key_id: u64) -> BackupOrder {
+    BackupOrder { encrypted: key_id != 0, key_id, ..order }
+}
+
+async fn require_level(backup: &Backup) -> Result<(), CallError> {
+    let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
+    feature_level::require(&backup.backend, &backup.peers, needed).await
+}
+
+/// The order for `ctl backup start`. With the same place and key, the running one goes on.
+pub(crate) async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Refusal> {
+    require_level(backup).await.map_err(Refusal::Call)?;
+    let (last, mark) = current(backup);
+    let names_place = !request.url.is_empty();
+    let url = if names_place { request.url } else { last.url.clone() };
+    if url.is_empty() {
+        return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a folder"));
+    }
+
+    // The flag counts as followed, so that it does not take the backup back to its own place.
+    let flag_url = if last.flag_url.is_empty() { backup.settings.to.clone() } else { last.flag_url.clone() };
+    let last = BackupOrder { retention: request.retention.or(last.retention), flag_url, ..last };
+    let may_go_on = last.run != 0 && last.lineage != 0 && last.url == url;
+    if may_go_on && !names_place && request.retention.is_some() && !request.unencrypted {
+        return Ok((last, None));
+    }
+
+    let next = successor(&last, &url, unix_s(&backup.backend));
+    let outcome = trial::conduct(backup, &url, names::folder(if may_go_on { &last } else { &next })).await;
+    let outcome = outcome.map_err(|error| Refusal::Impossible(format!("this member cannot use the place: {error}")))?;
+    let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
+    if key_id == 0 && last.encrypted && !request.unencrypted {
+        let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
+            --unencrypted";
+        return Err(Refusal::Impossible(text.to_owned()));
+    }
+    if key_id != 0 && request.unencrypted {
+        return Err(Refusal::Impossible(
+            "the members have a key: start them without --quorate-backup-key-file".to_owned(),
+        ));
+    }
+
+    // An order of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
+    let is_unnamed = last.encrypted && last.key_id == 0;
+    let is_same_key = if is_unnamed {
+        key_id != 0 && mark.problem.is_empty() && mark.proven.is_some()
+    } else {
+        last.key_id == key_id
+    };
+    let silent: Vec<&str> =
+        outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.as_str()).collect();
+    let doubt = (!silent.is_empty()).then(|| {
+        format!(
+            "the backup runs, but {} did not prove that it can use the place. Run this again when it is back",
+            silent.join(", ")
+        )
+    });
+    Ok((with_key(if may_go_on && is_same_key { last } else { next }, key_id), doubt))
+}
+
+/// The key of the members that answered, if all can use the place and have the same.
+fn common_key(outcome: &Outcome) -> Result<u64, String> {
+    let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
+    if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
+        return Err(format!("member {name} cannot use the place: {}", report.problem));
+    }
+
+    let key_id = reports.first().ok_or("no member could try the place in time")?.1.key_id;
+    if reports.iter().any(|(_, report)| report.key_id != key_id) {
+        let keys: Vec<_> =
+            reports.iter().map(|(name, report)| format!("{name} has {}", describe(report.key_id))).collect();
+        return Err(format!("the members need the same --quorate-backup-key-file: {}", keys.join(", ")));
+    }
+    Ok(key_id)
+}
+
+/// The order for `ctl backup stop`, once the changes so far are uploaded.
+pub(crate) async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
+    require_level(backup).await.map_err(Refusal::Call)?;
+    let (reader, deadline) = (backup.backend.reader(), Instant::now() + LAST_UPLOAD_WAIT);
+    let index = reader.boundary().index;
+    let lack = loop {
+        let view = reader.backup();
+        let Some((_, mark)) = view.running() else {
+            return Err(Refusal::Impossible("no backup is running".to_owned()));
+        };
+        // The backup of another cluster lacks nothing of its own.
+        if mark.is_superseded || mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+            break None;
+        }
+        if !mark.problem.is_empty() || Instant::now() >= deadline {
+            let lacks = if mark.proven.is_some() {
+                format!("the changes after revision {}", mark.revision)
+            } else {
+                "a copy of the store".to_owned()
+            };
+            let cause = if mark.problem.is_empty() { "the upload took too long" } else { &mark.problem };
+            break Some(format!("the backup has stopped, but it lacks {lacks}: {cause}"));
+        }
+        tokio::time::sleep(UPLOAD_LOOK_INTERVAL).await;
+    };
+    Ok((BackupOrder { run: 0, ..current(backup).0 }, lack))
+}
+
+/// Has the leader order what its flags say, once. Whoever changes or stops the backup later is not overruled.
+pub(super) async fn follow_settings(backup: Arc<Backup>) {
+    let mut logged = String::new();
+    while !backup.settings.to.is_empty() || backup.begins_anew.load(Relaxed) {
+        if backup.backend.is_leader() && backup.backend.read_barrier().await.is_ok() {
+            match follow_once(&backup).await.map_err(|error| error.to_string()) {
+                Ok(()) => {
+                    backup.begins_anew.store(false, Relaxed);
+                    backup.look_now.notify_one();
+                }
+                Err(error) if error == logged => {}
+                Err(error) => {
+                    tracing::warn!(url = backup.settings.to.as_str(), error, "cannot start the continuous backup yet");
+                    logged = error;
+                }
+            }
+        }
+        beat::next(LOOK_INTERVAL).await;
+    }
+}
+
+async fn follow_once(backup: &Backup) -> Result<(), CallError> {
+    let (last, flag_url) = (current(backup).0, &backup.settings.to);
+    let is_new_flag = !flag_url.is_empty() && *flag_url != last.flag_url;
+    let is_moving = is_new_flag && *flag_url != last.url;
+    let needs_order = is_moving || backup.begins_anew.load(Relaxed) && last.run != 0;
+    let has_level = backup.backend.reader().backup().has_tokens;
+    let is_noted = is_new_flag && has_level || backup.begins_anew.load(Relaxed) && !last.url.is_empty();
+    if !needs_order && !is_noted {
+        return Ok(());
+    }
+
+    require_level(backup).await?;
+    let mut order = last.clone();
+    if needs_order {
+        let url = if is_moving { flag_url } else { &last.url };
+        tracing::info!(url = url.as_str(), "starting a continuous backup");
+        order = successor(&last, url, unix_s(&backup.backend));
+
+        // A place that does not work gets its order all the same, so that status and metrics show why.
+        let outcome = trial::conduct(backup, url, names::folder(&order)).await.unwrap_or_default();
+        let keys = outcome.iter().filter_map(|(_, report)| Some(report.as_ref()?.key_id));
+        let key_id = keys.chain(backup.member.key.as_ref().map(|key| key.id())).find(|&key_id| key_id != 0);
+        // Only `ctl backup start` replaces a key or ends encryption.
+        if let Some(key_id) = key_id.filter(|_| last.key_id == 0) {
+            order = with_key(order, key_id);
+        }
+    }
+    if is_new_flag {
+        order.flag_url.clone_from(flag_url);
+    }
+
+    // A client's order that came meanwhile stands.
+    if current(backup).0 == last {
+        backup.backend.propose(None, Operation::BackupOrder(Box::new(order))).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::BackupRetention;
+
+    #[test]
+    fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
+        let last = BackupOrder { unix_s: 5_000, ..BackupOrder::default() };
+        assert_eq!([1_000, 5_000, 9_000].map(|unix_s| successor(&last, "/b", unix_s).unix_s), [5_001, 5_001, 9_000]);
+    }
+
+    #[test]
+    fn a_new_order_keeps_what_it_does_not_name() {
+        let retention = Some(BackupRetention { all_s: 1, hourly_s: 2, daily_s: 3 });
+        let last = with_key(BackupOrder { lineage: 7, retention, ..BackupOrder::default() }, 9);
+        let next = successor(&last, "/b", 0);
+        assert_eq!((next.lineage, next.retention, next.encrypted, next.key_id), (7, retention, true, 9));
+    }
+}

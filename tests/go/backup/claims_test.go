@@ -1,0 +1,265 @@
+package backup
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	. "quorate/tests/harness"
+)
+
+// noticeLimit is how long status may take to notice what happened to a backup.
+const noticeLimit = 2 * time.Minute
+
+// place is a folder for continuous backups, and the commands that look at it.
+type place struct {
+	t       *testing.T
+	path    string
+	quorate string
+}
+
+func newPlace(t *testing.T) *place {
+	t.Parallel()
+	p := &place{t: t, path: folder(t), quorate: filepath.Join(folder(t), "quorate")}
+	Must(t, os.Symlink(Programs(t).Control, p.quorate))
+	return p
+}
+
+func (p *place) ctl(s *Server, words ...string) output {
+	return run(p.t, "", p.quorate, append([]string{"ctl", "--endpoints", s.ClientURL}, words...)...)
+}
+
+func (p *place) backup(command string, words ...string) output {
+	return run(p.t, "", p.quorate, append([]string{"backup", command, p.path}, words...)...)
+}
+
+func (p *place) expect(got output, code int, words string) {
+	p.t.Helper()
+	if got.code != code || !strings.Contains(got.stdout+got.stderr, words) {
+		p.t.Errorf("%+v, not code %d and %q", got, code, words)
+	}
+}
+
+// await waits until status has this code and these words.
+func (p *place) await(s *Server, code int, words string) string {
+	p.t.Helper()
+	var status output
+	Eventually(p.t, noticeLimit, words, func() error {
+		if status = p.ctl(s, "backup", "status"); status.code != code || !strings.Contains(status.stdout+status.stderr, words) {
+			return Wanted("%+v", status)
+		}
+		return nil
+	})
+	return status.stdout
+}
+
+// write puts the key "k", and waits until status calls it safe.
+func (p *place) write(s *Server, value string) string {
+	p.t.Helper()
+	revision := put(p.t, s, "k", value)
+	p.await(s, 0, "Everything is uploaded.")
+	return fmt.Sprint(revision)
+}
+
+func (p *place) start(s *Server, flags ...string) {
+	p.t.Helper()
+	p.expect(p.ctl(s, append([]string{"backup", "start", p.path}, flags...)...), 0, "running since")
+	p.await(s, 0, "Everything is uploaded.")
+}
+
+// value reads the key "k" from the backup.
+func (p *place) value(flags ...string) output {
+	return run(p.t, "", p.quorate, append([]string{"ctl", "get", "k", "--print-value-only", "--backup", p.path}, flags...)...)
+}
+
+func (p *place) objects(kind string) []string {
+	names, err := filepath.Glob(filepath.Join(p.path, "*", kind, "*"))
+	Must(p.t, err)
+	return names
+}
+
+func keyFile(t *testing.T, letter string) string {
+	path := filepath.Join(folder(t), "key")
+	Must(t, os.WriteFile(path, []byte(strings.Repeat(letter, 32)), 0o600))
+	return path
+}
+
+func restart(s *Server, flags ...string) {
+	stop(s)
+	s.AddFlags(flags...)
+	s.Start("", "new")
+	s.AwaitReady()
+}
+
+func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	first, second := p.write(s, "first"), p.write(s, "second")
+	p.write(s, "third")
+	stop(s)
+
+	logs := p.objects("log")
+	Must(t, os.Remove(logs[len(logs)-1]))
+	p.expect(p.backup("verify"), 1, "--to="+second+" restores that")
+	Must(t, os.Truncate(logs[len(logs)-2], 40))
+	p.expect(p.value("--at", second), 1, "leads only to revision "+first)
+	p.expect(p.value("--at", first), 0, "first")
+
+	s.Start("", "new")
+	p.await(s, 0, "missing or damaged")
+	p.expect(p.value(), 0, "third")
+	Eventually(t, noticeLimit, "that the member knows of the cut object", func() error {
+		if verified := p.backup("verify"); verified.code != 0 || !strings.Contains(verified.stdout, "gap between revision "+first) {
+			return Wanted("%+v", verified)
+		}
+		return nil
+	})
+
+	Must(t, os.RemoveAll(p.path))
+	put(t, s, "k", "fourth")
+	p.await(s, 1, "No such file")
+	if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_backup_problem 1\n") {
+		t.Error("the metric shows no problem")
+	}
+	Must(t, os.Mkdir(p.path, 0o700))
+	p.await(s, 0, "Everything is uploaded.")
+	p.expect(p.value(), 0, "fourth")
+}
+
+func TestAKeyChangesOnlyWhenAsked(t *testing.T) {
+	p := newPlace(t)
+	old, newer := keyFile(t, "a"), keyFile(t, "b")
+	s := Single(t, Programs(t).Server)
+	p.start(s, "--keep-daily=87600h")
+
+	restart(s, "--quorate-backup-key-file", old)
+	p.await(s, 1, "but the backup is not encrypted")
+	p.start(s, "--keep=240h")
+	before := p.write(s, "before")
+	oldID := regexp.MustCompile(`key [0-9a-f]{16}`).FindString(p.await(s, 0, "everything for 240h, each hour for 720h, each day for 87600h"))
+
+	restart(s, "--quorate-backup-key-file", newer)
+	put(t, s, "k", "between")
+	p.await(s, 1, "but the backup is encrypted with "+oldID)
+	p.start(s)
+	p.write(s, "after")
+	p.await(s, 0, "Kept moments also need: "+oldID)
+	p.expect(p.value("--key-file", newer), 0, "after")
+	p.expect(p.value("--key-file", old, "--at", before), 0, "before")
+	p.expect(p.value("--key-file", newer, "--at", before), 1, "it needs "+oldID)
+
+	restart(s, "--quorate-backup-key-file=")
+	p.expect(p.ctl(s, "backup", "start"), 1, "--unencrypted")
+	p.start(s, "--unencrypted")
+	p.expect(p.value(), 0, "after")
+}
+
+func TestEveryMemberMustProveThePlace(t *testing.T) {
+	p := newPlace(t)
+	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { s.WorkDir = folder(t) })
+	asked, other := cluster.Members[0], cluster.Members[2]
+	// This path leads each member to its own working folder.
+	p.expect(p.ctl(asked, "backup", "start", "/proc/self/cwd"), 1, "all members need the same folder")
+
+	stop(other)
+	other.AddFlags("--quorate-backup-key-file", keyFile(t, "a"))
+	cluster.Start(other)
+	cluster.AwaitReady()
+	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "m0 has no key")
+	p.expect(p.ctl(asked, "backup", "status"), 0, "There is no backup")
+
+	stop(other)
+	p.expect(p.ctl(asked, "backup", "start", p.path), 1, "the backup runs, but m2 did not prove")
+	cluster.Start(other)
+	p.await(asked, 0, "Warning: member m2 could not take over")
+}
+
+func TestOtherClustersLeaveABackupAlone(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	p.write(s, "original")
+	order := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(s, 0, "Order:"))[1]
+	stop(s)
+
+	clone := NewServer(t, Programs(t).Server, s.Name)
+	Must(t, os.CopyFS(clone.DataDir, os.DirFS(s.DataDir)))
+	clone.Start("", "new")
+	clone.AwaitReady()
+	put(t, clone, "k", "clone")
+	s.Start("", "new")
+	p.await(clone, 1, "another cluster writes to this backup")
+	p.expect(p.value(), 0, "original")
+
+	p.start(clone, "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")
+	p.write(s, "still the original")
+	p.expect(p.backup("verify"), 1, "several clusters")
+	p.expect(p.backup("prune", "--keep=0s"), 1, "several clusters")
+	p.expect(p.backup("prune"), 0, "Removed")
+	p.expect(p.backup("verify", "--order", order), 0, "The backup is whole")
+	p.expect(p.value("--backup-order", order), 0, "still the original")
+}
+
+func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
+	p := newPlace(t)
+	flagged := folder(t)
+	s := Single(t, Programs(t).Server, "--quorate-backup-to", flagged)
+	p.start(s)
+	p.write(s, "early")
+	put(t, s, "k", "before the signal")
+	stop(s)
+	p.expect(p.value(), 0, "before the signal")
+
+	s.Start("", "new")
+	p.await(s, 0, "Backup to "+p.path)
+	p.write(s, "early")
+	put(t, s, "k", "before the stop")
+	p.expect(p.ctl(s, "backup", "stop"), 0, "stopped")
+	p.expect(p.value(), 0, "before the stop")
+	p.expect(p.value("--at", time.Now().Add(time.Hour).Format(time.RFC3339)), 1, "the backup leads only to")
+}
+
+func TestARollbackBringsBackAValueOfTheLargestSize(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server, "--max-request-bytes=20000")
+	c, ctx := client(t, s)
+	large := strings.Repeat("v", 20_000)
+	for _, err := c.Put(ctx, "app/a", large); err != nil && large != ""; _, err = c.Put(ctx, "app/a", large) {
+		large = large[1:]
+	}
+	good := put(t, s, "app/b", "small")
+
+	p.expect(p.ctl(s, "del", "app/", "--prefix"), 0, "2")
+	p.expect(p.ctl(s, "rollback", "app/", "--to", fmt.Sprint(good)), 0, "Rolled back 2 keys")
+	p.expect(p.ctl(s, "get", "app/a"), 0, large)
+}
+
+func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
+	earlier := os.Getenv("UPGRADE_FROM")
+	if _, err := os.Stat(earlier); err != nil {
+		t.Skip("UPGRADE_FROM names no earlier release")
+	}
+	p := newPlace(t)
+	key := keyFile(t, "a")
+	s := Single(t, earlier, "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
+	put(t, s, "k", "older")
+	p.await(s, 0, "Everything is uploaded.")
+	old := p.write(s, "old")
+
+	s.Install(Programs(t).Server)
+	restart(s, "--quorate-backup-key-file", keyFile(t, "b"))
+	p.await(s, 1, "but the backup is encrypted with another")
+	restart(s, "--quorate-backup-key-file", key)
+	p.write(s, "new")
+
+	if list := p.backup("list"); strings.Count(list.stdout, "any moment from") != 1 {
+		t.Errorf("%+v", list)
+	}
+	p.expect(p.value("--key-file", key, "--at", old), 0, "old")
+	p.expect(p.value("--key-file", key), 0, "new")
+}
