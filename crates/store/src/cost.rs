@@ -11,7 +11,7 @@ use crate::key_index::Version;
 use crate::quota::{CHANGE_BYTES, put_bytes};
 use crate::range::KeyRange;
 use crate::ranges::Plan;
-use crate::state::{Core, State, TURN_WORK, key_work, read_work, visible};
+use crate::state::{Core, READ_WORK, State, TURN_WORK, key_work, read_work, visible};
 use crate::txn::ends_comparison;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::CompareTarget;
@@ -41,6 +41,9 @@ const SPARE_WORK: u64 = 256 << 10;
 const SPARE_STORED: u64 = 1 << 10;
 /// How often a write is proposed. The spare amounts grow fourfold each time.
 pub const ATTEMPTS_MAX: u32 = 6;
+
+/// For a key that the caller may not read, the bytes to assume for its value. The true figure would show in the limits.
+pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 
 /// Whether an operation needs an allowance: its cost does not follow from its size.
 pub fn needs_allowance(operation: &Operation) -> bool {
@@ -80,13 +83,13 @@ pub fn allowance(cost: Cost, attempt: u32) -> Cost {
 
 /// Whether a command stays within its allowance. The answer is the same on every member.
 pub(crate) fn is_within(state: &State, operation: &Operation, allowance: Cost) -> bool {
-    let mut meter = Meter::new(Source::Applying(state), allowance.work);
+    let mut meter = Meter::new(Source::Applying(state), allowance.work, &|_| None);
     meter.operation(operation).is_some_and(|cost| cost.stored <= allowance.stored)
 }
 
 /// The cost of an operation as of what is applied; `None` if its work is above `work_max`.
-pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64) -> Option<Cost> {
-    Meter::new(Source::Shared(core), work_max).operation(operation)
+pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden: &Hidden<'_>) -> Option<Cost> {
+    Meter::new(Source::Shared(core), work_max, hidden).operation(operation)
 }
 
 /// Where the index is read.
@@ -121,6 +124,7 @@ type Price<'a> = dyn FnMut(&State, &[u8], &[Version]) -> (u64, bool) + 'a;
 /// measuring costs no more than the limit either.
 struct Meter<'a> {
     source: Source<'a>,
+    hidden: &'a Hidden<'a>,
     work: u64,
     work_max: u64,
     /// The keys put so far with the bytes of their records, since later ranges see them.
@@ -129,8 +133,8 @@ struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
-    fn new(source: Source<'a>, work_max: u64) -> Self {
-        Self { source, work: 0, work_max, puts: BTreeMap::new(), has_deleted: false }
+    fn new(source: Source<'a>, work_max: u64, hidden: &'a Hidden<'a>) -> Self {
+        Self { source, hidden, work: 0, work_max, puts: BTreeMap::new(), has_deleted: false }
     }
 
     fn add(&mut self, work: u64) -> Option<()> {
@@ -170,10 +174,12 @@ impl<'a> Meter<'a> {
 
     fn put(&mut self, put: &'a PutRequest) -> Option<u64> {
         let newest = |state: &State| visible(state.index.get(&put.key), state.revision).copied();
-        let stored = match put.ignore_value.then(|| self.source.with(newest)).flatten() {
-            Some(kept) => {
-                self.add(KEEP_FACTOR * read_work(&kept))?;
-                CHANGE_BYTES + u64::from(kept.location.length)
+        let kept_bytes =
+            || self.source.with(newest).map(|kept| u64::from(kept.location.length)).max((self.hidden)(&put.key));
+        let stored = match put.ignore_value.then(kept_bytes).flatten() {
+            Some(bytes) => {
+                self.add(KEEP_FACTOR * (READ_WORK + bytes))?;
+                CHANGE_BYTES + bytes
             }
             None => put_bytes(put),
         };

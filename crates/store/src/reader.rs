@@ -164,8 +164,8 @@ impl StoreReader {
     }
 
     /// The cost of a write as of what is applied; `None` if its work is above `work_max`.
-    pub fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
-        cost::estimate(&self.core, operation, work_max)
+    pub fn cost(&self, operation: &Operation, work_max: u64, hidden: &cost::Hidden<'_>) -> Option<Cost> {
+        cost::estimate(&self.core, operation, work_max, hidden)
     }
 
     /// HashKV at a revision (0: the newest). Reads the whole history: not on a network thread.

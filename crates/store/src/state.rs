@@ -32,6 +32,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 /// The work that a reader does under one hold of the lock: about a quarter of a millisecond. [`crate::cost`] explains the unit.
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
+/// The work of reading a record, beside its bytes.
+pub(crate) const READ_WORK: u64 = 4 << 10;
+
 /// The work of visiting a key in the index.
 pub(crate) fn key_work(key: &[u8]) -> u64 {
     128 + key.len() as u64
@@ -39,7 +42,7 @@ pub(crate) fn key_work(key: &[u8]) -> u64 {
 
 /// The work of reading a version's record.
 pub(crate) fn read_work(version: &Version) -> u64 {
-    1_024 + u64::from(version.location.length)
+    READ_WORK + u64::from(version.location.length)
 }
 
 /// Everything that commands change.

@@ -49,7 +49,7 @@ impl Member {
     }
 
     fn cost(&self, operation: &Operation) -> Option<Cost> {
-        self.store.reader().cost(operation, WORK_MAX)
+        self.store.reader().cost(operation, WORK_MAX, &|_| None)
     }
 }
 
@@ -108,6 +108,13 @@ fn a_kept_value_counts_as_stored() {
         assert!(needs_allowance(&write));
         assert_eq!(member.cost(&write).unwrap().stored / VALUE_BYTES as u64, values);
     }
+}
+
+#[test]
+fn the_cost_tells_nothing_of_a_value_that_the_caller_may_not_read() {
+    let keep = Operation::Put(PutRequest { key: key(0), ignore_value: true, ..PutRequest::default() });
+    let cost = |keys, bytes| Member::with_keys(keys, bytes).store.reader().cost(&keep, WORK_MAX, &|_| Some(5_000));
+    assert_eq!([cost(1, 1), cost(1, 1_000)], [cost(0, 0); 2]);
 }
 
 #[test]

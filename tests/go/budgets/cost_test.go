@@ -18,8 +18,8 @@ import (
 const (
 	// workMax is the most work that a writing transaction may cost, bytes.
 	workMax = 512 << 20
-	// readsMax is how many of the largest values such a transaction may read. Each costs its size, 1 KiB, and 128 bytes with its key.
-	readsMax = workMax / (requestBytes + 1024 + 128 + 16)
+	// readsMax is how many of the largest values such a transaction may read. Each costs its size, 4 KiB, and 128 bytes with its key.
+	readsMax = workMax / (requestBytes + 4096 + 128 + 16)
 	// sortFactor is how many times as much a sorted value costs.
 	sortFactor = 4
 	// beyondSorting is a number of the largest values that exceeds the 256 MiB that a range may sort.

@@ -48,13 +48,13 @@ pub enum Repeat {
 #[derive(Clone)]
 struct Server {
     calls: Arc<Endpoint>,
-    /// A member closes a connection on which too many events wait. Watches go on after that, but other calls would fail.
-    watches: Arc<Endpoint>,
+    /// A member closes a connection on which too many answers wait. Watches go on after that, but writes and locks would fail.
+    streams: Arc<Endpoint>,
 }
 
 impl Server {
     fn new(address: Address) -> Self {
-        Self { calls: Arc::new(Endpoint::new(address.clone())), watches: Arc::new(Endpoint::new(address)) }
+        Self { calls: Arc::new(Endpoint::new(address.clone())), streams: Arc::new(Endpoint::new(address)) }
     }
 }
 
@@ -102,8 +102,8 @@ impl Remote {
 
     /// Everybody in the order to ask: connected ones first, in turns; those that failed a moment ago last. Connections that
     /// are missing are made meanwhile.
-    fn in_turn(&self, is_watch: bool) -> Vec<Arc<Endpoint>> {
-        let chosen = |server: &Server| if is_watch { server.watches.clone() } else { server.calls.clone() };
+    fn in_turn(&self, is_stream: bool) -> Vec<Arc<Endpoint>> {
+        let chosen = |server: &Server| if is_stream { server.streams.clone() } else { server.calls.clone() };
         let mut endpoints: Vec<Arc<Endpoint>> = self.endpoints.lock().iter().map(chosen).collect();
         if endpoints.len() > 1 {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed) % endpoints.len();
@@ -142,7 +142,7 @@ impl Remote {
     ) -> Result<Answer, Status> {
         let mut body = body;
         let mut last = "there is no endpoint".to_owned();
-        let mut endpoints = self.in_turn(method == Method::Watch);
+        let mut endpoints = self.in_turn(matches!(method, Method::Watch | Method::Observe));
         if endpoints.len() > 1 && endpoints[0].connected().is_none() {
             // Nobody is there yet: whoever answers first gets it.
             let connecting = endpoints.iter().map(|endpoint| Box::pin(endpoint.connect(&self.settings)));

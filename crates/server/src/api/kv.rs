@@ -141,18 +141,18 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
     // To try costs as much as the transaction itself, and the data may grow during the barrier.
-    let is_cheap = |reader: &StoreReader| {
+    let is_cheap = || {
         if !needs_allowance(operation) {
             return true;
         }
-        let cost = reader.cost(operation, TRIED_WORK_MAX);
+        let cost = call.cost(operation, TRIED_WORK_MAX);
         turns::made(cost.map_or(TRIED_WORK_MAX, |cost| cost.work));
         cost.is_some()
     };
     if needs_allowance(operation) {
         turns::next(call.connection().number()).await;
     }
-    if !is_cheap(call.reader()) || !call.reader().txn_only_reads(request) {
+    if !is_cheap() || !call.reader().txn_only_reads(request) {
         return Ok(None);
     }
 
@@ -161,7 +161,7 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }
-    let read = read_txn(call, |reader| is_cheap(reader).then(|| reader.begin_txn_unless_it_writes(request))?).await;
+    let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
     // The keys of its leases may have changed, so the rights are checked whatever became of users and roles.
     Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
 }

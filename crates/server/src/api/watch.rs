@@ -24,7 +24,7 @@ use quorate_proto::method::Method;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::range::KeyRange;
-use quorate_store::watch::{Delivery, StreamLimits, WatchRefused, WatchSpec, WatchStream};
+use quorate_store::watch::{Delivery, LargeEvents, StreamLimits, WatchRefused, WatchSpec, WatchStream};
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -83,6 +83,9 @@ struct WatchCall<B> {
     catching_up: Option<(BoxFuture<'static, ()>, Bytes)>,
     /// Deliveries that the last chunk had no room for. One revision may be for many watchers.
     unsent: VecDeque<Delivery>,
+    /// Large revisions, which go before those deliveries, a fragment at a time; and the events that were read of the first.
+    large: VecDeque<LargeEvents>,
+    read_ahead: Vec<Bytes>,
     unsent_held: Option<Held>,
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
@@ -113,6 +116,8 @@ where
         judged: BTreeMap::new(),
         catching_up: None,
         unsent: VecDeque::new(),
+        large: VecDeque::new(),
+        read_ahead: Vec::new(),
         unsent_held: None,
         turn: None,
         ending: Ending::new(&request),
@@ -132,10 +137,10 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
 
         // Requests wait for the deliveries that were taken, so that nothing follows a watcher's cancellation.
         let mut chunk = Gathered::default();
-        if call.unsent.is_empty() {
+        if call.unsent.is_empty() && call.large.is_empty() {
             call.take_requests(cx, &mut chunk)?;
         } else {
-            call.deliver(&mut chunk, Instant::now());
+            call.send_on(&mut chunk, Instant::now())?;
         }
         if let (Some(progress), Some(stream)) = (&mut call.progress, &call.stream) {
             while progress.poll_tick(cx).is_ready() {
@@ -143,7 +148,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             }
         }
         while chunk.is_empty() {
-            ready!(call.poll_events(cx, &mut chunk));
+            ready!(call.poll_events(cx, &mut chunk))?;
         }
 
         if chunk.bytes.len() as u64 >= LARGE_BYTES {
@@ -184,26 +189,62 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Takes what the hub has for the stream, and puts the first of it into the chunk.
-    fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<()> {
+    fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
         // Registered before the look, so that what comes in between wakes the task.
         self.alarm.waker.register(cx.waker());
         let Some(stream) = self.stream.as_ref().filter(|_| self.alarm.rung.swap(false, Ordering::AcqRel)) else {
             return Poll::Pending;
         };
         let started = Instant::now();
-        self.unsent = stream.next(CHUNK_BYTES).into();
-        if self.unsent.is_empty() {
-            return Poll::Ready(());
+        let (large, unsent) = stream.next_apart(CHUNK_BYTES, &|watch_id| self.fragmented.contains(&watch_id));
+        if large.is_empty() && unsent.is_empty() {
+            return Poll::Ready(Ok(()));
         }
+        (self.large, self.unsent) = (large.into(), unsent.into());
 
         // There may be more behind a budget that was used up.
         self.alarm.rung.store(true, Ordering::Release);
         self.judge_again(chunk);
-        self.deliver(chunk, started);
-        if !self.unsent.is_empty() {
-            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent));
+        self.send_on(chunk, started)?;
+        if !self.unsent.is_empty() || !self.large.is_empty() {
+            // The watchers of a stream share the events of one revision.
+            let unread = self.large.iter().map(LargeEvents::held_bytes).max();
+            let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
+            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
         }
-        Poll::Ready(())
+        Poll::Ready(Ok(()))
+    }
+
+    /// Puts the next fragment of a large revision into the chunk, or else the next deliveries.
+    fn send_on(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
+        let Some(large) = self.large.front_mut() else {
+            self.deliver(chunk, started);
+            return Ok(());
+        };
+        let gate = self.request.gate();
+        let mut bytes: usize = self.read_ahead.iter().map(Bytes::len).sum();
+        while bytes <= gate.message_bytes_max()
+            && let Some(event) = large.next_encoded()?
+        {
+            bytes += event.len();
+            self.read_ahead.push(event);
+        }
+
+        let header = gate.header(large.revision);
+        let fields = Fields::new(&header, large.watch_id);
+        let length = fields.part_length(&self.read_ahead, gate.message_bytes_max());
+        let part: Vec<Bytes> = self.read_ahead.drain(..length).collect();
+        let fragment = !self.read_ahead.is_empty() || !large.is_empty();
+        chunk.put(&Fields { fragment, ..fields }, &part);
+        gate.metrics.counts.events_sent.add(length as u64);
+
+        if !fragment {
+            self.large.pop_front();
+        }
+        if self.large.is_empty() && self.unsent.is_empty() {
+            (self.read_ahead, self.unsent_held) = (Vec::new(), None);
+        }
+        Ok(())
     }
 
     /// Does what the caller asks for, until there is no more of it at the moment or the answers fill a chunk.
@@ -337,7 +378,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             return;
         }
         let mut ended = BTreeMap::new();
-        for watch_id in self.unsent.iter().filter_map(watcher_of) {
+        for watch_id in self.unsent.iter().filter_map(watcher_of).chain(self.large.iter().map(|large| large.watch_id)) {
             let Some(judged) = self.judged.get_mut(&watch_id) else { continue };
             let revision = judged.call.reader().auth_revision();
             if std::mem::replace(&mut judged.as_of, revision) != revision
@@ -349,6 +390,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
 
         self.unsent.retain(|delivery| watcher_of(delivery).is_none_or(|watch_id| !ended.contains_key(&watch_id)));
+        self.large.retain(|large| !ended.contains_key(&large.watch_id));
         for (watch_id, reason) in ended {
             self.cancel(watch_id, &reason, chunk);
         }

@@ -61,19 +61,27 @@ impl Authorized {
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
         let connection = self.connection().number();
         turns::next(connection).await;
-        let short = self.reader().cost(operation, SHORT_WORK_MAX);
+        let short = self.cost(operation, SHORT_WORK_MAX);
         turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work) / MEASURING_PART);
 
         let measured = match short {
             Some(cost) => Some(cost),
             None => {
-                let (reader, operation) = (self.reader().clone(), operation.clone());
-                self.read_aside(false, move || reader.cost(&operation, WORK_MAX)).await
+                let (call, operation) = (self.clone(), operation.clone());
+                self.read_aside(false, move || call.cost(&operation, WORK_MAX)).await
             }
         };
 
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        Ok((allowance, self.gate().costly_writes.acquire(connection, allowance.work).await))
+        // Light writes have a line of their own, since one connection may be a proxy with many clients.
+        let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
+        Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
+    }
+
+    /// The cost of a write, as far as the caller may know it.
+    pub(crate) fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
+        let largest = self.gate().message_bytes_max() as u64;
+        self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
@@ -102,11 +110,12 @@ impl Authorized {
     }
 
     fn is_upkeep(&self, operation: &Operation) -> bool {
-        let may_read = |key: &[u8]| {
-            let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
-            self.check(Act::Range(&range)).is_ok()
-        };
-        self.reader().is_upkeep(operation, &may_read)
+        self.reader().is_upkeep(operation, &|key| self.may_read(key))
+    }
+
+    fn may_read(&self, key: &[u8]) -> bool {
+        let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
+        self.check(Act::Range(&range)).is_ok()
     }
 }
 

@@ -3,6 +3,8 @@
 pub(super) use crate::v2_accounts::json::{list, object, string};
 
 use bytes::Bytes;
+use quorate_net::load::Opened;
+use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_store::v2::{Event, Fault, Image, KEYS};
 use quorate_text::json::Escapes;
 use quorate_text::time_text;
@@ -10,6 +12,9 @@ use std::io::Write as _;
 
 /// The largest answer to a read.
 const READ_BYTES_MAX: usize = 384 << 20;
+
+/// A byte of JSON takes so many times as long as one of a v3 answer.
+const WRITING_FACTOR: u64 = 4;
 
 /// A string as etcd 3.4 writes it.
 fn put_string(out: &mut Vec<u8>, text: &[u8]) {
@@ -76,7 +81,7 @@ fn put_image(out: &mut Vec<u8>, image: &Image) {
 }
 
 /// An event with its line's end; without nodes when the client wants none.
-pub(super) fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
+fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(room(&event.node) + event.prev_node.as_ref().map_or(0, room));
     for part in [&b"{\"action\":\""[..], event.action.name().as_bytes(), b"\""] {
         out.extend_from_slice(part);
@@ -93,6 +98,24 @@ pub(super) fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
     out
 }
 
+/// The same, once it is the connection's turn if the event is large. Many watchers may wait for one event.
+pub(super) async fn event_in_turn(event: &Event, with_nodes: bool, connection: &Opened) -> Vec<u8> {
+    if (room(&event.node) + event.prev_node.as_ref().map_or(0, room)) as u64 >= LARGE_BYTES / WRITING_FACTOR {
+        turns::next(connection.number()).await;
+    }
+    let text = self::event(event, with_nodes);
+    note_made(&text);
+    text
+}
+
+/// Counts the work of an answer that is large.
+pub(super) fn note_made(text: &[u8]) {
+    let work = WRITING_FACTOR * text.len() as u64;
+    if work >= LARGE_BYTES {
+        turns::made(work);
+    }
+}
+
 /// The bytes of a node and of all below it at the most. An escape takes up to six bytes.
 fn bytes_max(image: &Image) -> usize {
     let escapes =
@@ -101,11 +124,13 @@ fn bytes_max(image: &Image) -> usize {
     own + image.children.iter().map(bytes_max).sum::<usize>()
 }
 
+/// The bytes of a node and of all below it, if nothing is escaped.
+pub(super) fn plain_bytes(image: &Image) -> usize {
+    room(image) + image.children.iter().map(plain_bytes).sum::<usize>()
+}
+
 /// Whether the answer to a read is small enough to be made in one piece.
 pub(super) fn fits(image: &Image) -> bool {
-    fn plain_bytes(image: &Image) -> usize {
-        room(image) + image.children.iter().map(plain_bytes).sum::<usize>()
-    }
     let plain = plain_bytes(image);
     6 * plain <= READ_BYTES_MAX || plain <= READ_BYTES_MAX && bytes_max(image) <= READ_BYTES_MAX
 }

@@ -28,6 +28,8 @@ const PREFIX: &[u8] = b"/v2/keys";
 const NS_PER_S: i64 = 1_000_000_000;
 /// A byte of a form or of JSON takes so many times as long as one of a v3 answer.
 const READING_FACTOR: u64 = 4;
+/// A longer answer is written on another thread.
+const SHORT_READ_BYTES_MAX: usize = 2 << 20;
 
 /// A form that is refused: code, message, cause.
 type Refused = (u16, &'static str, String);
@@ -188,20 +190,22 @@ async fn answer_read(
     }
     turns::next(call.connection().number()).await;
     let (index, found) = call.reader().v2_get(path, recursive, now_ns(call.member()));
-    match found {
-        Ok(image) if !json::fits(&image) => call_failure(Error::AnswerTooLarge.into()),
-        Ok(mut image) => {
-            if !sorted {
-                turn(&mut image, index);
-            }
-            let text = json::read(&image);
-            if text.len() as u64 >= LARGE_BYTES {
-                turns::made(READING_FACTOR * text.len() as u64);
-            }
-            success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
+    let mut image = match found {
+        Ok(image) => image,
+        Err(fault) => return failure(&fault),
+    };
+
+    let is_long = json::plain_bytes(&image) > SHORT_READ_BYTES_MAX;
+    let mut render = move || {
+        if !sorted {
+            turn(&mut image, index);
         }
-        Err(fault) => failure(&fault),
-    }
+        json::fits(&image).then(|| json::read(&image))
+    };
+    let text = if is_long { Box::pin(call.read_aside(true, render)).await } else { render() };
+    let Some(text) = text else { return call_failure(Error::AnswerTooLarge.into()) };
+    json::note_made(&text);
+    success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
 }
 
 /// Has every listing begin somewhere else after each change. Etcd's have no order, and clients rely on that: one that always takes the
@@ -224,8 +228,8 @@ async fn answer_change(call: &Authorized, change: Box<V2Change>, with_nodes: boo
         Ok(event) => {
             let status = if event.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
             let is_removal = matches!(event.action, Action::Delete | Action::CompareAndDelete);
-            let body = ReplyBody::Content(json::event(&event, with_nodes || is_removal).into());
-            success(call, event.index(), status, body)
+            let text = json::event_in_turn(&event, with_nodes || is_removal, call.connection()).await;
+            success(call, event.index(), status, ReplyBody::Content(text.into()))
         }
         Err(fault) => failure(&fault),
     }

@@ -74,7 +74,9 @@ impl Waiting {
             match self.watcher.take() {
                 // Whoever asks again is told why.
                 Taken::Event(_) if !self.may_go_on() => return None,
-                Taken::Event(event) => return Some(Ok(json::event(&event, true).into())),
+                Taken::Event(event) => {
+                    return Some(Ok(json::event_in_turn(&event, true, self.right.call.connection()).await.into()));
+                }
                 Taken::End => return None,
                 Taken::Nothing => {}
             }

@@ -57,17 +57,20 @@ impl EventRecord {
     /// The encoded `mvccpb.Event`. Fails when the previous value is wanted and cannot be read: to leave it out would say
     /// that there was none.
     pub(crate) fn encoded(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
-        let deletion = self.deletion.then_some(self.main);
-        if !previous {
-            return Ok(self.plain.get_or_init(|| encode::event(&self.key_value, deletion, None)).clone());
-        }
-        if let Some(encoded) = self.with_previous.get() {
+        let form = if previous { &self.with_previous } else { &self.plain };
+        if let Some(encoded) = form.get() {
             return Ok(encoded.clone());
         }
+        let encoded = self.encode(previous, core)?;
+        Ok(form.get_or_init(|| encoded).clone())
+    }
+
+    /// The same, without keeping it for other watchers.
+    pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
         // As in etcd an event goes without its previous value when that is compacted away, or when the key is made: also
         // if the same transaction deleted it first.
-        let before =
-            if self.is_creation() { None } else { core.state.read().key_value_at(&self.key(), self.main - 1)? };
-        Ok(self.with_previous.get_or_init(|| encode::event(&self.key_value, deletion, before.as_deref())).clone())
+        let has_previous = previous && !self.is_creation();
+        let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
+        Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))
     }
 }

@@ -4,7 +4,7 @@ use super::event::EventRecord;
 use super::interests::Address;
 use super::outbox::{End, Item};
 use super::registry::{Registry, Stage};
-use super::{Delivery, WatchHub, WatchRefused, WatchSpec};
+use super::{Delivery, LargeEvents, WatchHub, WatchRefused, WatchSpec};
 use crate::error::DiskError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -100,12 +100,25 @@ impl WatchStream {
     /// What is to be sent, at most about `bytes_max`, but never a part of a revision's events; empty: wait for `wake`. Reads the
     /// disk for previous values only, but also for history where nobody else does it ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
+        self.next_apart(bytes_max, &|_| false).1
+    }
+
+    /// As [`Self::next`], but leaves large events unread if their watcher `takes_parts`. They must be sent before the deliveries.
+    pub fn next_apart(&self, bytes_max: usize, takes_parts: &dyn Fn(i64) -> bool) -> (Vec<LargeEvents>, Vec<Delivery>) {
         loop {
-            let taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
+            let mut taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
+            let mut large = Vec::new();
+            for (&watch_id, Taken { with_previous, events, revision, .. }) in &mut taking.watchers {
+                if takes_parts(watch_id) && LargeEvents::are_large(events, *with_previous) {
+                    let (events, core) = (std::mem::take(events), self.hub.core.clone());
+                    large.push(LargeEvents::new(watch_id, *revision, *with_previous, events, core));
+                }
+            }
+
             let must_work = taking.must_work;
             let deliveries = self.deliver(taking);
-            if !deliveries.is_empty() || !must_work || !self.hub.work() {
-                return deliveries;
+            if !large.is_empty() || !deliveries.is_empty() || !must_work || !self.hub.work() {
+                return (large, deliveries);
             }
         }
     }

@@ -161,7 +161,11 @@ async fn range(call: Passing<'_>) -> Result<Reply, Status> {
                     Ok(framed_bytes(&answer))
                 }
             };
-            Ok(Reply::Message(call.proxy.cache.get(call.message, (request.key, request.range_end), asking).await?))
+            match call.proxy.cache.get(call.message.clone(), (request.key, request.range_end), asking).await {
+                // An answer that is too large to be held can still pass in pieces.
+                Err(status) if status.code == Code::ResourceExhausted => ask(call).await,
+                cached => cached.map(Reply::Message),
+            }
         }
         _ => ask(call).await,
     }
@@ -195,7 +199,7 @@ async fn ask(Passing { proxy, connection, method, metadata, message }: Passing<'
         true => rewritten(proxy.clone(), method, messages(proxy, connection, answer)),
         false => answer.chunks(proxy.settings.answer_bytes_max),
     };
-    Ok(Reply::Stream(read_ahead(chunks, connection.clone())))
+    Ok(Reply::Stream(read_ahead(method, chunks, connection.clone())))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {

@@ -8,6 +8,7 @@ use futures::stream::poll_fn;
 use quorate_member::remote::STREAM_WINDOW_BYTES;
 use quorate_net::grpc::body::ChunkStream;
 use quorate_net::load::Opened;
+use quorate_proto::method::{Kind, Method};
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -18,21 +19,27 @@ const GRACE: Duration = Duration::from_millis(20);
 
 /// Waits for a client to take something, while its stream from the member is not read.
 pub(super) async fn counted<T>(connection: &Opened, taking: impl Future<Output = T>) -> T {
+    counted_as(1, connection, taking).await
+}
+
+async fn counted_as<T>(windows: usize, connection: &Opened, taking: impl Future<Output = T>) -> T {
     let mut taking = pin!(taking);
     if let Ok(taken) = timeout(GRACE, &mut taking).await {
         return taken;
     }
-    let _held = connection.waits(STREAM_WINDOW_BYTES as usize);
+    let _held = connection.waits(windows * STREAM_WINDOW_BYTES as usize);
     taking.await
 }
 
 /// The same chunks, counted while the client is behind.
-pub(super) fn read_ahead(mut chunks: ChunkStream, connection: Opened) -> ChunkStream {
+pub(super) fn read_ahead(method: Method, mut chunks: ChunkStream, connection: Opened) -> ChunkStream {
+    // A member holds a message of a stream whole. The client must run out of room here before the proxy does there.
+    let windows = if method.kind() == Kind::Unary { 1 } else { 4 };
     let (sender, mut receiver) = mpsc::channel(1);
     let reading = async move {
         while let Some(chunk) = chunks.next().await {
             let is_last = chunk.is_err();
-            if counted(&connection, sender.send(chunk)).await.is_err() || is_last {
+            if counted_as(windows, &connection, sender.send(chunk)).await.is_err() || is_last {
                 return;
             }
         }

@@ -11,6 +11,7 @@ use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{Held, Opened, What};
 use quorate_net::shares::Need;
+use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -91,6 +92,8 @@ pub(super) struct Source {
     /// Fragments of a response whose last one is still to come.
     fragments: Vec<Part>,
     pause: Duration,
+    /// The client for which it was made.
+    client: Opened,
     _held: Held,
 }
 
@@ -113,6 +116,7 @@ impl Source {
             connection: None,
             fragments: Vec::new(),
             pause: RETRY_PAUSE,
+            client: client.clone(),
             _held,
         })
     }
@@ -142,7 +146,7 @@ impl Source {
             Some(connection) => connection.answers.next().await,
             None => match self.connect().await {
                 Ok(mut connection) => {
-                    connection.answers.count_for(self.proxy.unattributed.clone());
+                    connection.answers.count_for(self.client.clone());
                     self.connection = Some(connection);
                     return Ok(Heard::Nothing);
                 }
@@ -161,7 +165,8 @@ impl Source {
     }
 
     async fn connect(&self) -> Result<Conversation, Status> {
-        let create = WatchCreateRequest { start_revision: self.next, ..self.terms.request.clone() };
+        // A member holds a revision whole unless it may send fragments, and closes the shared connection if that is too much.
+        let create = WatchCreateRequest { start_revision: self.next, fragment: true, ..self.terms.request.clone() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         self.proxy.remote.converse(Method::Watch, &self.terms.metadata, framed(&request)).await
     }
@@ -220,13 +225,26 @@ impl Source {
         if !is_whole {
             return Heard::Nothing;
         }
-        let parts = std::mem::take(&mut self.fragments);
+        let mut parts = std::mem::take(&mut self.fragments);
+        if parts.len() > 1 && !self.terms.request.fragment {
+            parts = vec![joined(parts)];
+        }
         let revisions = || parts.iter().flat_map(|part| &part.response.events).filter_map(event_revision);
         let (first, last) = (revisions().min().unwrap_or(0), revisions().max().unwrap_or(0));
         self.next = self.next.max(last + 1);
         self.is_in_sync = last == revision;
         Heard::Events { parts, first, last }
     }
+}
+
+/// One response with the events of all fragments.
+fn joined(parts: Vec<Part>) -> Part {
+    let header = parts.last().and_then(|part| part.response.header);
+    let events = parts.into_iter().flat_map(|part| part.response.events).collect();
+    let response = WatchResponse { header, events, ..WatchResponse::default() };
+    let body: Bytes = response.encode_to_vec().into();
+    turns::made(body.len() as u64);
+    Part { body, response }
 }
 
 /// When an event happened.
