@@ -25,6 +25,7 @@ pub struct MemoryDepot(Arc<Mutex<State>>);
 struct State {
     objects: BTreeMap<String, Bytes>,
     fault: Fault,
+    unreadable: Option<String>,
 }
 
 impl MemoryDepot {
@@ -35,6 +36,11 @@ impl MemoryDepot {
     /// Lets changes fail from now on.
     pub fn fail(&self, fault: Fault) {
         self.state().fault = fault;
+    }
+
+    /// Lets every read of an object fail, although it is listed.
+    pub fn lock(&self, name: &str) {
+        self.state().unreadable = Some(name.to_owned());
     }
 
     /// Replaces an object's bytes, or removes it.
@@ -87,7 +93,9 @@ impl Depot for MemoryDepot {
 
     fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a> {
         Box::new(parts.into_iter().map(|Part { name, range }| {
-            let object = self.contents(&name).ok_or_else(|| DepotError(format!("{name}: not found")))?;
+            let is_readable = self.state().unreadable.as_ref() != Some(&name);
+            let object =
+                self.contents(&name).filter(|_| is_readable).ok_or_else(|| DepotError(format!("{name}: not found")))?;
             let end = (range.end as usize).min(object.len());
             Ok(object.slice((range.start as usize).min(end)..end))
         }))

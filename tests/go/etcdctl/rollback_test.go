@@ -79,7 +79,11 @@ func TestRollback(t *testing.T) {
 			}
 
 			to := fmt.Sprintf("--to=%d", good)
-			shown := ctl("rollback", "config/", to, "--dry-run")
+			moment, shown, _ := strings.Cut(ctl("rollback", "config/", to, "--dry-run"), "\n")
+			if !strings.HasPrefix(moment, fmt.Sprint("The values are those of revision ", good)) || !strings.Contains(moment, "of cluster") ||
+				strings.Contains(moment, "as of 20") != (of.name == "Quorate") {
+				t.Error(moment)
+			}
 			lines := strings.SplitAfter(shown, "\n")
 			expect(strings.Join(lines[:3], ""), "change  \"config/a\": \"2\\nline\" -> \"1\"\nrestore \"config/b\": \"1\"\ndelete  \"config/c\": \""+
 				strings.Repeat("x", 64)+"\"... (100 bytes)\n")
@@ -103,7 +107,7 @@ func TestRollback(t *testing.T) {
 			}
 			expect(strings.Join(values(now), "\n"), strings.Join(values(then), "\n"))
 			expect(ctl("get", "other", "--print-value-only"), "2\n")
-			expect(ctl("rollback", "config/", to), fmt.Sprintf("0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
+			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
 
 			Must(t, second(client.Compact(t.Context(), changed)))
 			expect(ctl("history", "config/a"), fmt.Sprintf("revision %d: \"2\\nline\"\nrevision %d: \"1\"\n", changed, now.Kvs[0].ModRevision))

@@ -24,6 +24,9 @@ const TURN_BYTES: u64 = 2 * PART_BYTES;
 /// A turn makes at most so many requests.
 const TURN_REQUESTS: usize = 32;
 
+/// So many failures in a row make an object count as damaged.
+const FAILURES_MAX: u32 = 5;
+
 /// What reading an object showed.
 struct Proof {
     object: Listed,
@@ -60,6 +63,8 @@ pub(super) struct Inventory {
     reading: Option<(Urgency, ReadBack)>,
     /// An object whose reading gave way to urgent ones.
     paused: Option<(Urgency, ReadBack)>,
+    /// The object whose reading failed last, and how often in a row.
+    failing: Option<(String, u32)>,
     /// When the next part of an object that is not urgent may be read.
     rested_ms: u64,
 }
@@ -90,9 +95,11 @@ impl Inventory {
         self.line_up(now_ms);
     }
 
-    /// Forgets objects that the uploader has removed.
-    pub(super) fn forget(&mut self, names: &[String]) {
+    /// Forgets objects that the uploader has removed. Returns whether any of them was still to be read.
+    pub(super) fn forget(&mut self, names: &[String]) -> bool {
+        let before = self.queue.len();
         self.queue.retain(|(_, object)| !names.contains(&object.name));
+        self.queue.len() < before
     }
 
     fn verdict(&self, path: &str) -> Option<bool> {
@@ -147,7 +154,7 @@ impl Inventory {
                 self.rested_ms = now_ms + step_bytes / rate;
             }
 
-            match read_back.step(work.depot)? {
+            match self.step(&mut read_back, work)? {
                 None => self.reading = Some((urgency, read_back)),
                 Some(verdict) => {
                     let (object, is_sound) = (read_back.object().clone(), verdict.is_ok());
@@ -165,6 +172,24 @@ impl Inventory {
             }
         }
         Ok(has_news)
+    }
+
+    /// Reads the next part. An object that fails again and again, although the storage lists it, is as good as damaged.
+    fn step(
+        &mut self,
+        read_back: &mut ReadBack,
+        work: &Work<'_>,
+    ) -> Result<Option<Result<(), PieceError>>, DepotError> {
+        let (outcome, name) = (read_back.step(work.depot), &read_back.object().name);
+        let failures = self.failing.take_if(|(failing, _)| failing == name).map_or(0, |(_, failures)| failures);
+        match outcome {
+            Err(_) if failures + 1 >= FAILURES_MAX => Ok(Some(Err(PieceError::Damaged("it cannot be read")))),
+            Err(error) => {
+                self.failing = Some((name.clone(), failures + 1));
+                Err(error)
+            }
+            outcome => outcome,
+        }
     }
 
     /// The object to go on with, if it is time.

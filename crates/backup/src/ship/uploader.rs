@@ -219,7 +219,9 @@ impl Uploader {
     fn upload(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
         let uploaded = self.log.next(work, mark, &mut self.done)?;
         self.has_uploaded = true;
-        self.inventory.forget(&uploaded.removed);
+        if self.inventory.forget(&uploaded.removed) && self.done.proven.is_none() {
+            self.survey_ms = 0;
+        }
         if uploaded.follows_gap {
             // Only a new copy of the store helps, unless there is one behind the gap.
             self.lose(work);
@@ -295,12 +297,12 @@ impl Uploader {
 
         // Pruning keeps a copy from before the time of which every revision is kept.
         let has_shrunk = self.done.proven.is_some_and(|proven| proven.index < stretch.from.index);
-        if has_shrunk && stretch.from.unix_s > work.now.unix_s.saturating_sub(retention_of(work).all_s) {
-            self.done.lost_unix_s = work.now.unix_s;
-        }
-        if has_shrunk || !is_reading {
-            self.done.proven =
-                proven.map(|BaseName { index, revision, unix_s }| BackupCopy { index, revision, unix_s });
+        let is_pruned = stretch.from.unix_s <= work.now.unix_s.saturating_sub(retention_of(work).all_s);
+        let copy = |BaseName { index, revision, unix_s }| BackupCopy { index, revision, unix_s };
+        if has_shrunk && !is_pruned {
+            (self.done.lost_unix_s, self.done.proven) = (work.now.unix_s, proven.map(copy));
+        } else if let Some(proven) = proven.filter(|_| !is_reading).or(has_shrunk.then_some(stretch.from)) {
+            self.done.proven = Some(copy(proven));
         }
         if proven.is_some() && self.copies.problem.is_none() && !self.needs_copy() {
             self.copies = Attempts::default();

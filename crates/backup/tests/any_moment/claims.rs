@@ -121,6 +121,15 @@ fn a_loss_that_cannot_be_repaired_stays_a_problem() {
 }
 
 #[test]
+fn a_copy_that_cannot_be_read_is_replaced() {
+    let (mut scene, mut random) = running(1, false);
+    scene.depot.lock(&scene.run().object(Name::Base(scene.run().bases[0])).name);
+    scene.pass(3 * NOTICE_S, &mut random);
+    assert_eq!(scene.health().problem, None);
+    scene.assert_restored("from a new copy");
+}
+
+#[test]
 fn another_member_takes_over_if_the_storage_refuses_only_the_uploader() {
     let (mut scene, mut random) = running(1, false);
     let refusing = MemoryDepot::default();

@@ -32,7 +32,7 @@ const OWN_GET_FLAGS: &[Flag] = &[
 ];
 
 /// `get`; also an operation of a transaction.
-const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(3).1;
+const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(4).1;
 
 pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(OWN_GET_FLAGS) };
 
