@@ -19,6 +19,8 @@ const DELAY_MS_MAX: u64 = 100;
 
 /// What a change costs beside its key and value (etcd's figure).
 pub(crate) const CHANGE_BYTES: u64 = 256;
+/// Longer than any hash of bcrypt's, also in base64.
+const HASH_BYTES_MAX: usize = 128;
 /// What a lease costs (etcd's figure).
 pub const LEASE_BYTES: u64 = 64;
 /// The writes under way at one member may fill one part in so many of the room that is left, since every member admits its own.
@@ -83,6 +85,9 @@ fn auth_bytes(operation: &Operation) -> u64 {
             | Operation::AuthRoleAdd(_)
             | Operation::AuthRoleGrantPermission(_)
     );
+    // A new password replaces the old one, so only a hash of a client's own making can be much larger.
+    let adds = adds
+        || matches!(operation, Operation::AuthUserChangePassword(change) if change.hashed_password.len() > HASH_BYTES_MAX);
     if adds { CHANGE_BYTES + operation.encoded_len() as u64 } else { 0 }
 }
 
@@ -179,6 +184,15 @@ mod tests {
         assert_eq!(quota.admits(2_000, 600, 8_000), Admission::Never);
         assert_eq!(quota.admits(20_000, 0, 1), Admission::Never);
         assert_eq!(Quota { bytes: 0 }.admits(1 << 40, 1 << 40, 1), Admission::Now);
+    }
+
+    #[test]
+    fn a_password_costs_room_only_if_its_hash_is_long() {
+        use quorate_proto::etcdserverpb::AuthUserChangePasswordRequest as Change;
+        let change = |bytes| {
+            Operation::AuthUserChangePassword(Change { hashed_password: "h".repeat(bytes), ..Change::default() })
+        };
+        assert!(stored_bytes(&change(80)) == 0 && stored_bytes(&change(100_000)) > 100_000);
     }
 
     #[test]

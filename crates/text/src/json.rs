@@ -1,7 +1,5 @@
 //! Strings in JSON, as Go's encoders write them.
 
-use std::io::Write;
-
 /// The encoders differ in the characters that they escape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Escapes {
@@ -47,7 +45,8 @@ fn put_escaped(out: &mut Vec<u8>, text: &[u8], escapes: Escapes) {
                 '\0'..='\u{1f}' | '<' | '>' | '&' | '\u{2028}' | '\u{2029}'
                     if character < ' ' || escapes != Escapes::Required =>
                 {
-                    let _ = write!(out, "\\u{:04x}", u32::from(character));
+                    let digit = |shift: usize| b"0123456789abcdef"[(character as usize >> shift) & 15];
+                    out.extend_from_slice(&[b'\\', b'u', digit(12), digit(8), digit(4), digit(0)]);
                 }
                 _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
             }

@@ -119,3 +119,24 @@ func TestLargeV2AnswersTakeTurns(t *testing.T) {
 	}
 	n.within("a v2 directory of large values", func() { read(ask("GET", "", ""), 60) })
 }
+
+// TestAClientOfAProxyMayPause leaves a small event of each of many watchers unread. That is little memory, and no reason to close it.
+func TestAClientOfAProxyMayPause(t *testing.T) {
+	t.Parallel()
+	const watchers = 3_000
+	s := Single(t, Programs(t).Server)
+	n := besideAt(t, t.Context(), s, s.StartProxy())
+	stream := begin(t, n.ctx, n.connect(), watchPath)
+	for number := range watchers {
+		must(t, stream.SendMsg(encode(t, watchOf(&pb.WatchCreateRequest{Key: key("data", number)}))))
+		must(t, stream.RecvMsg(nil))
+	}
+
+	n.store("data", watchers, 500)
+	n.await(300)
+	for events := 0; events < watchers; {
+		reply := &pb.WatchResponse{}
+		must(t, stream.RecvMsg(reply))
+		events += len(reply.Events)
+	}
+}

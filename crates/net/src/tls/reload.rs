@@ -81,7 +81,8 @@ impl<T> Reloading<T> {
         }
         state.checked = now;
         let stamps = stamps(&self.files);
-        if state.is_settled && state.stamps == stamps {
+        // A read may fail for a passing reason, such as too many open files.
+        if state.is_settled && state.stamps == stamps && state.failure.is_none() {
             return state.value.clone();
         }
         let have_changed = state.stamps != stamps;
@@ -145,5 +146,18 @@ mod tests {
         write("4");
         assert_eq!(*value.current(later()), 4);
         let _ = std::fs::remove_file(&path);
+    }
+
+    #[test]
+    fn a_read_that_failed_is_repeated_although_no_file_changes() {
+        let reads = std::sync::atomic::AtomicU32::new(0);
+        let load = move || match reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed) {
+            1 => Err(TlsError::new("too many open files")),
+            number => Ok(number),
+        };
+        let value = Reloading::new(Vec::new(), load).expect("the first");
+        value.state.lock().is_settled = false;
+        let at = |checks| Instant::now() + checks * CHECK_INTERVAL;
+        assert_eq!([2, 4, 6].map(|checks| *value.current(at(checks))), [0, 2, 2]);
     }
 }

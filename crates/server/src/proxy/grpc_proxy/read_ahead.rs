@@ -15,14 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 /// A client that reads has taken a chunk by then, however busy the proxy's thread is.
-const GRACE: Duration = Duration::from_millis(20);
+pub(super) const GRACE: Duration = Duration::from_millis(20);
 
 /// Waits for a client to take something, while its stream from the member is not read.
-pub(super) async fn counted<T>(connection: &Opened, taking: impl Future<Output = T>) -> T {
-    counted_as(1, connection, taking).await
-}
-
-async fn counted_as<T>(windows: usize, connection: &Opened, taking: impl Future<Output = T>) -> T {
+async fn counted<T>(windows: usize, connection: &Opened, taking: impl Future<Output = T>) -> T {
     let mut taking = pin!(taking);
     if let Ok(taken) = timeout(GRACE, &mut taking).await {
         return taken;
@@ -39,7 +35,7 @@ pub(super) fn read_ahead(method: Method, mut chunks: ChunkStream, connection: Op
     let reading = async move {
         while let Some(chunk) = chunks.next().await {
             let is_last = chunk.is_err();
-            if counted_as(windows, &connection, sender.send(chunk)).await.is_err() || is_last {
+            if counted(windows, &connection, sender.send(chunk)).await.is_err() || is_last {
                 return;
             }
         }

@@ -8,7 +8,6 @@
 use super::outbox::{Outbox, Told};
 use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
 use crate::proxy::grpc_proxy::Proxy;
-use crate::proxy::grpc_proxy::read_ahead::counted;
 use parking_lot::Mutex;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::shares::NO_CONNECTION;
@@ -211,8 +210,10 @@ async fn serve_alone(
         };
         for told in told {
             tokio::select! {
+                biased;
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = counted(&outbox.connection, outbox.put(told)) => {}
+                () = outbox.put(told) => {}
+                never = source.read_ahead() => match never {},
             }
         }
         watcher.next = source.position() + 1;

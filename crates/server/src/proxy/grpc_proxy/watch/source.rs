@@ -3,10 +3,11 @@
 //! Owns where it is, and goes on from there at another member. The invariant: every event is heard once, in order, and
 //! events of one revision together.
 
+use crate::proxy::grpc_proxy::read_ahead::GRACE;
 use crate::proxy::grpc_proxy::{Proxy, passes};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use quorate_member::remote::Conversation;
+use quorate_member::remote::{Conversation, STREAM_WINDOW_BYTES};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{Held, Opened, What};
@@ -18,6 +19,8 @@ use quorate_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use quorate_proto::method::Method;
+use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +30,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The memory of a watch at the cluster, with its tasks and its stream, beside its terms.
 const SOURCE_BYTES: usize = 6 << 10;
+/// What is read of a watch while its client is behind.
+const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// The id under which a server answers requests for progress.
 const ALL_WATCHERS: i64 = -1;
 
@@ -91,6 +96,9 @@ pub(super) struct Source {
     connection: Option<Conversation>,
     /// Fragments of a response whose last one is still to come.
     fragments: Vec<Part>,
+    /// Messages that were read while the client was behind, and their bytes.
+    ahead: VecDeque<Result<Option<Bytes>, Status>>,
+    ahead_bytes: usize,
     pause: Duration,
     /// The client for which it was made.
     client: Opened,
@@ -115,6 +123,8 @@ impl Source {
             is_in_sync: false,
             connection: None,
             fragments: Vec::new(),
+            ahead: VecDeque::new(),
+            ahead_bytes: 0,
             pause: RETRY_PAUSE,
             client: client.clone(),
             _held,
@@ -143,7 +153,13 @@ impl Source {
     /// The next thing that happens; an error is the client's to know. May be dropped and called again while connected.
     pub(super) async fn hear(&mut self) -> Result<Heard, Status> {
         let message = match &mut self.connection {
-            Some(connection) => connection.answers.next().await,
+            Some(connection) => match self.ahead.pop_front() {
+                Some(message) => {
+                    self.ahead_bytes -= message_bytes(&message);
+                    message
+                }
+                None => connection.answers.next().await,
+            },
             None => match self.connect().await {
                 Ok(mut connection) => {
                     connection.answers.count_for(self.client.clone());
@@ -164,6 +180,25 @@ impl Source {
         Ok(self.take(message, response))
     }
 
+    /// Counts what arrives while the client is behind, until this is dropped. The library's buffer of a stream cannot be seen, so a
+    /// little is read ahead. Only a watch that has more than that is charged the whole window.
+    pub(super) async fn read_ahead(&mut self) -> Infallible {
+        tokio::time::sleep(GRACE).await;
+        let mut _held = self.client.waits(self.ahead_bytes);
+        while let Some(connection) = &mut self.connection
+            && self.ahead_bytes < AHEAD_BYTES_MAX
+            && self.ahead.back().is_none_or(|last| matches!(last, Ok(Some(_))))
+        {
+            let message = connection.answers.next().await;
+            self.ahead_bytes += message_bytes(&message);
+            self.ahead.push_back(message);
+            _held = self.client.waits(self.ahead_bytes);
+        }
+
+        let _window = (self.ahead_bytes >= AHEAD_BYTES_MAX).then(|| self.client.waits(STREAM_WINDOW_BYTES as usize));
+        std::future::pending().await
+    }
+
     async fn connect(&self) -> Result<Conversation, Status> {
         // A member holds a revision whole unless it may send fragments, and closes the shared connection if that is too much.
         let create = WatchCreateRequest { start_revision: self.next, fragment: true, ..self.terms.request.clone() };
@@ -175,6 +210,7 @@ impl Source {
     async fn retry(&mut self, status: Status) -> Result<Heard, Status> {
         self.connection = None;
         self.fragments.clear();
+        (self.ahead, self.ahead_bytes) = (VecDeque::new(), 0);
         self.is_in_sync = false;
         if !passes(&status, &self.terms.metadata) {
             return Err(status);
@@ -245,6 +281,11 @@ fn joined(parts: Vec<Part>) -> Part {
     let body: Bytes = response.encode_to_vec().into();
     turns::made(body.len() as u64);
     Part { body, response }
+}
+
+/// The memory of a message that was read ahead.
+fn message_bytes(message: &Result<Option<Bytes>, Status>) -> usize {
+    128 + message.as_ref().map_or(0, |message| message.as_ref().map_or(0, Bytes::len))
 }
 
 /// When an event happened.
