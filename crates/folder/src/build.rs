@@ -322,9 +322,10 @@ mod tests {
     #[test]
     fn what_a_kill_leaves_is_taken_over() {
         let (folder, cluster) = scene("again");
-        let folders = Folders { data: folder.join("data"), wal: Some(folder.join("wal")) };
-        for left in [&["lock"][..], &["lock", "unfinished", "download"], &["unfinished", "store/CURRENT", "wal/old"]] {
-            fs::create_dir_all(folder.join("wal")).expect("a folder");
+        let cases = [&["lock"][..], &["lock", "unfinished", "download"], &["unfinished", "store/CURRENT", "wal/old"]];
+        for (left, wal) in cases.into_iter().flat_map(|left| [(left, "wal"), (left, "data/wal")]) {
+            let folders = Folders { data: folder.join("data"), wal: Some(folder.join(wal)) };
+            fs::create_dir_all(folder.join(wal)).expect("a folder");
             for path in left.iter().map(|name| folders.member().join(name)) {
                 fs::create_dir_all(path.parent().expect("in the member's folder")).expect("a folder");
                 fs::write(path, "old").expect("a file");

@@ -135,7 +135,10 @@ impl Folders {
     /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process still runs.
     pub(crate) fn is_unfinished(&self) -> bool {
         let member = self.member();
-        holds_only(&self.data, MEMBER)
+        let is_own = |path: PathBuf| path == member || self.wal.as_ref().is_some_and(|wal| is_same_folder(wal, &path));
+        let mut entries = std::fs::read_dir(&self.data).into_iter().flatten();
+        member.is_dir()
+            && entries.all(|entry| entry.is_ok_and(|entry| is_own(entry.path())))
             && (self.unfinished().exists() || is_vacant(&member) || holds_only(&member, LOCK))
     }
 
@@ -189,6 +192,10 @@ fn is_etcd_log(name: &str) -> bool {
 pub(crate) fn holds_only(folder: &Path, name: &str) -> bool {
     let entries = std::fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     matches!(entries.as_deref(), Ok([only]) if only.file_name() == name)
+}
+
+fn is_same_folder(one: &Path, other: &Path) -> bool {
+    one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
 }
 
 /// Whether a folder is absent or empty.

@@ -379,6 +379,10 @@ impl Store {
         let revision = {
             let mut state = self.core.state.write();
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
+            // Restored and imported stores begin at a later entry.
+            if index == 1 && state.seed == 0 {
+                state.seed = crate::seed::EMPTY;
+            }
             state.revision
         };
         self.hub.publish(revision, events);

@@ -246,3 +246,25 @@ func TestALeaseKeepsItsCheckpointedTime(t *testing.T) {
 	imported.Kill()
 	hasLeft(begun(imported), 7, 5_000)
 }
+
+// The member with the data comes too late. It must keep that data, and not pass for a member of the empty cluster.
+func TestAnEmptyClusterRefusesAMemberWithData(t *testing.T) {
+	t.Parallel()
+	old := Single(t, Programs(t).Server)
+	put(t, old, "k", "imported")
+	members, initial := newMembers(t)
+	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its seed is")
+	for _, s := range members[1:] {
+		s.Start(initial, "new")
+	}
+	members[1].AwaitReady()
+	members[2].AwaitReady()
+	put(t, members[1], "k", "new")
+
+	members[0].Start(initial, "new")
+	refusesOtherSeed(members[0])
+	refusesOtherSeed(members[1])
+	if status, err := members[0].Status(); err == nil {
+		t.Errorf("the member with the data serves: %v", status)
+	}
+}

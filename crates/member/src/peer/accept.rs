@@ -240,7 +240,8 @@ const OTHER_CLUSTER: &str = "cluster ID mismatch: the data of one of the two mem
                              join begins with an empty data folder and --initial-cluster-state=existing";
 
 /// To a member whose folder was made of other data. Raft would take both stores for equal, since their logs begin at the same index.
-const OTHER_SEED: &str = "seed mismatch: the two members were restored or imported from different data. Keep the members that have \
+const OTHER_SEED: &str = "seed mismatch: the two members were restored or imported from different data, or one began without any. \
+                          Keep the members that have \
                           the right data. If they are a majority, replace each other one (`quorate ctl member replace`). If not, stop \
                           all members and restore one snapshot on each machine, or import one member and add the others with empty \
                           data folders";
@@ -264,9 +265,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
     }
-    // A member that joined empty has no seed until its first snapshot, and earlier releases name none.
-    let (seed, own_seed) = (id(SEED_HEADER).unwrap_or(0), transport.seed());
-    if seed != own_seed && seed != 0 && own_seed != 0 {
+    if !transport.takes_seed(id(SEED_HEADER).unwrap_or(0)) {
         return Err(OTHER_SEED);
     }
     if release_of(headers).level < transport.config().reader.feature_level() {

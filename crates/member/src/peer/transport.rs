@@ -15,13 +15,14 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};
 use quorate_store::reader::StoreReader;
+use quorate_store::seed::EMPTY;
 use quorate_text::{
     duration_text,
     urls::{Address, parse as parse_url},
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
@@ -70,6 +71,8 @@ struct Inner {
     own_urls: OwnUrls,
     /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
     seed: AtomicU64,
+    /// Whether a member with restored or imported data was taken.
+    has_met_data: AtomicBool,
     /// When it was last told that a sender of messages was refused.
     refusals: Mutex<Reminder>,
     /// Held while records are read for another member.
@@ -102,6 +105,7 @@ impl Transport {
                 peers: Mutex::default(),
                 own_urls,
                 seed,
+                has_met_data: AtomicBool::new(false),
                 refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
                 lending: Arc::new(Semaphore::new(1)),
             }),
@@ -117,9 +121,18 @@ impl Transport {
         &self.inner.config
     }
 
-    /// The seed that this member names, and that it compares the seeds of others with.
+    /// The seed that this member names.
     pub(super) fn seed(&self) -> u64 {
         self.inner.seed.load(Relaxed)
+    }
+
+    /// Whether a member with this seed may be taken. One that joined empty has none until its first snapshot, and earlier releases
+    /// name none.
+    pub(super) fn takes_seed(&self, seed: u64) -> bool {
+        self.inner.has_met_data.fetch_or(seed > EMPTY, Relaxed);
+        // The store's own seed may be newer than the one that was checked.
+        let own = self.config().reader.seed();
+        seed == own || seed == 0 || own == 0
     }
 
     /// Follows the member table: links to new members open, those to removed ones close.
@@ -138,9 +151,10 @@ impl Transport {
             return;
         }
 
-        // A snapshot brings its sender's seed. The members that this one took without a seed must pass the check again.
+        // A snapshot or the first entry brings a seed. The members that this one took without a seed must pass the check again.
         let seed = config.reader.seed();
-        if self.inner.seed.swap(seed, Relaxed) != seed {
+        let may_differ = seed != EMPTY || self.inner.has_met_data.load(Relaxed);
+        if self.inner.seed.swap(seed, Relaxed) != seed && may_differ {
             peers.by_id.clear();
             peers.remotes.clear();
         }

@@ -33,16 +33,23 @@ pub(super) struct Position {
     copied: watch::Sender<i64>,
     /// The newest revision that etcd has named.
     newest: Cell<i64>,
+    /// The newest revision with a put that was passed on.
+    last_put: Cell<i64>,
 }
 
 impl Position {
     pub(super) fn new(cluster_id: u64, revision: i64) -> Self {
-        Self { cluster_id, copied: watch::Sender::new(revision), newest: Cell::new(revision) }
+        Self { cluster_id, copied: watch::Sender::new(revision), newest: Cell::new(revision), last_put: Cell::new(0) }
     }
 
     /// The newest revision of the folder.
     pub(super) fn copied(&self) -> i64 {
         *self.copied.borrow()
+    }
+
+    /// Changes as long as clients write. Keys that end with their leases do not change it.
+    pub(super) fn last_put(&self) -> i64 {
+        self.last_put.get()
     }
 
     /// Waits until the folder has this revision.
@@ -116,6 +123,8 @@ async fn watch_once(
 
         let changes = changes_after(copied, reply.events)?;
         if let Some(last) = changes.last().map(|change| change.revision.main) {
+            let last_put = changes.iter().rfind(|change| !change.deletion).map(|change| change.revision.main);
+            position.last_put.set(last_put.unwrap_or(position.last_put()));
             builder.apply(changes).await?;
             position.copied.send_replace(last);
         }

@@ -1,7 +1,8 @@
 //! The state of etcd at the cut-over, as far as no watch tells it: leases, compaction and alarms.
 //!
-//! The invariant: all of it is read while etcd stays at one revision. Nothing is known from earlier, since a lease that is granted
-//! again under its old id leaves no other trace.
+//! The invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the last put,
+//! since a lease that is granted again under its old id leaves no other trace. Keys may expire meanwhile, or a cut-over with many
+//! leases would never end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +23,9 @@ const LEASES_ASKED_MAX: usize = 64;
 /// etcd's interval between two checkpoints of a lease, seconds.
 const CHECKPOINT_INTERVAL_S: i64 = 300;
 
+/// What etcd has told of each lease.
+type Times = BTreeMap<i64, pb::LeaseTimeToLiveResponse>;
+
 /// Waits until the folder has etcd's newest revision, and returns the rest of the state.
 pub(super) async fn find(
     source: &mut Source,
@@ -29,12 +33,16 @@ pub(super) async fn find(
     users: &Users,
     backup: &Checkpoint,
 ) -> Result<End, Failure> {
+    let (mut known, mut known_since) = (Times::new(), 0);
     let attempt = async |client: &mut Client| {
         let revision = position.look(client).await?.revision;
         position.reach(revision).await;
         ensure_still_at(revision, position, client).await?;
 
-        let leases = leases(client, backup).await?;
+        if std::mem::replace(&mut known_since, position.last_put()) != position.last_put() {
+            known.clear();
+        }
+        let leases = leases(client, backup, &mut known).await?;
         let alarms = client.ask(pb::AlarmRequest::default()).await?.alarms;
         let compact_revision = compact_revision(client, backup.compact_revision, revision).await?;
         let keys = keys(client).await?;
@@ -78,11 +86,14 @@ async fn compact_revision(client: &mut Client, copied: i64, newest: i64) -> Resu
     Ok(kept)
 }
 
-async fn leases(client: &mut Client, backup: &Checkpoint) -> Result<Vec<LeaseRecord>, Setback> {
-    let ids: Vec<i64> = lease_ids(client).await?.into_iter().collect();
+async fn leases(client: &mut Client, backup: &Checkpoint, known: &mut Times) -> Result<Vec<LeaseRecord>, Setback> {
+    let listed = lease_ids(client).await?;
+    known.retain(|id, _| listed.contains(id));
+    let ids: Vec<i64> = listed.into_iter().filter(|id| !known.contains_key(id)).collect();
     let shares = ids.chunks(ids.len().div_ceil(LEASES_ASKED_MAX).max(1));
     let replies = try_join_all(shares.map(|ids| times(client.clone(), ids))).await?;
     let (found, ended): (Vec<_>, Vec<_>) = replies.into_iter().flatten().partition(|(_, reply)| reply.granted_ttl > 0);
+    known.extend(found);
 
     // The leader tells the times, and a new leader may not have applied every grant yet.
     if !ended.is_empty() {
@@ -93,11 +104,11 @@ async fn leases(client: &mut Client, backup: &Checkpoint) -> Result<Vec<LeaseRec
     }
 
     let noted_s: BTreeMap<i64, i64> = backup.leases.iter().map(|lease| (lease.id, lease.remaining_s)).collect();
-    let record = |(id, reply): (i64, pb::LeaseTimeToLiveResponse)| {
+    let record = |(&id, reply): (&i64, &pb::LeaseTimeToLiveResponse)| {
         let remaining_s = kept_time_s(reply.granted_ttl, reply.ttl, noted_s.get(&id).copied().unwrap_or(0));
         LeaseRecord { id, ttl_s: reply.granted_ttl, renewals: 0, remaining_s }
     };
-    Ok(found.into_iter().map(record).collect())
+    Ok(known.iter().map(record).collect())
 }
 
 /// etcd lists the leases that the asked member has applied, so the same member must have caught up.
