@@ -86,7 +86,7 @@ pub fn survey(depot: &dyn Depot) -> Result<Vec<Run>, DepotError> {
 }
 
 /// The objects of one order, without its manifest.
-pub(crate) fn list(depot: &dyn Depot, folder: &str) -> Result<Run, DepotError> {
+pub fn list(depot: &dyn Depot, folder: &str) -> Result<Run, DepotError> {
     let found = runs(depot.list(folder)?).into_iter().find(|run| run.folder == folder);
     Ok(found.unwrap_or_else(|| Run { folder: folder.to_owned(), ..Run::default() }))
 }

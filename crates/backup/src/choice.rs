@@ -73,10 +73,14 @@ impl Wish {
         let found = found.or_else(|| self.plan_beyond(&newest.sound()));
 
         let lineage = found.as_ref().map_or(newest, |plan| &plan.run).lineage();
-        if has_rival(&runs, lineage, self.now_s) {
+        let is_named = found.as_ref().is_some_and(|plan| plan.run.manifest.is_some());
+        let has_it_too = |run: &&Run| run.lineage() != lineage && run.manifest.is_some() && self.plan_in(run).is_some();
+        // A restored cluster has the revision that it began with, and goes on with the numbers of its original.
+        let is_twice = is_named && self.target != Target::End && runs.iter().any(has_it_too);
+        if is_twice || has_rival(&runs, lineage, self.now_s) {
             let choices: String =
                 runs.iter().map(|run| format!("\n  --order={}  {}", run.folder, owner(run))).collect();
-            return Err(format!("several clusters have backed up to this place at the same time. Choose:{choices}"));
+            return Err(format!("several clusters have backed up to this place. Choose:{choices}"));
         }
 
         let plan = found.ok_or_else(|| self.explain(&runs))?;
@@ -273,6 +277,12 @@ mod tests {
 
         let plan = Wish::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
         assert!(plan.base.index == 50 && plan.others.is_some());
+
+        let restored = [
+            first(400),
+            told(run_in(LATER, &[Name::Base(BaseName { index: 3, revision: 10, unix_s: 500 })]), 2, 9_000),
+        ];
+        assert!(base_for(&restored, Target::Revision(10)).unwrap_err().contains("several clusters"));
 
         let both = [first(600), second.clone()];
         assert!(base_for(&both, Target::End).unwrap_err().contains("several clusters"));

@@ -34,8 +34,9 @@ impl Health {
         let covered_s = mark.covered_unix_s.max(mark.unix_s).max(order.unix_s);
         let waiting_s = if view.is_covered_by(mark) { 0 } else { (now_s - covered_s).max(0) };
 
-        let is_current =
-            |report: &&BackupReport| report.member != mark.member && now_s - report.unix_s <= CHECKED_S_MAX;
+        let is_current = |report: &&BackupReport| {
+            !report.problem.is_empty() && report.member != mark.member && now_s - report.unix_s <= CHECKED_S_MAX
+        };
         let told = |report: &BackupReport| {
             let text = format!("member {} could not take over: {}", name_of(report.member)?, report.problem);
             Some((report.is_apart, text))

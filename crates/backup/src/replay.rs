@@ -9,8 +9,9 @@ use crate::piece::{PieceError, take_message};
 use bytes::Bytes;
 use prost::Message;
 use quorate_node::replay;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LogEntry};
+use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};
 use quorate_store::error::DiskError;
 use quorate_store::store::Store;
 use quorate_store::times::{after, newest_at};
@@ -92,14 +93,24 @@ impl Replay {
         self.waiting.back().map_or_else(|| store.reader().applied_index(), |entry| entry.index)
     }
 
-    /// Learns from the names of the objects that follow.
-    pub(crate) fn look_ahead(&mut self, logs: &[LogName]) {
+    /// Learns from the names of the objects that follow. `all` also has those that others overlap.
+    pub(crate) fn look_ahead(&mut self, logs: &[LogName], all: &[LogName]) {
         let certain = match self.target {
             Target::End => return,
             Target::Revision(wanted) => logs.iter().rposition(|log| (1..=wanted).contains(&log.revision)),
             Target::Time(unix_s) => newest_at(logs.iter().map(|log| log.unix_s), unix_s),
         };
         self.certain_index = certain.map_or(self.certain_index, |position| logs[position].last);
+
+        // A member that stopped has uploaded its last entries in time. The next uploader repeats them in a later object.
+        let Some(next) = logs.iter().find(|log| log.last > self.certain_index) else { return };
+        let is_in_time = |log: &&LogName| match self.target {
+            Target::End => false,
+            Target::Revision(wanted) => (1..=wanted).contains(&log.revision),
+            Target::Time(unix_s) => log.unix_s < unix_s,
+        };
+        let within = all.iter().filter(|log| (next.first..next.last).contains(&log.last)).filter(is_in_time);
+        self.certain_index = within.map(|log| log.last).fold(self.certain_index, u64::max);
     }
 
     pub(crate) fn finish(self, store: &Store) -> Reached {
@@ -114,12 +125,11 @@ impl Replay {
 
     /// Takes a piece of the log.
     pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, store: &mut Store) -> Result<(), Stop> {
-        let is_certain = head.last <= self.certain_index
-            || match self.target {
-                Target::End => true,
-                Target::Revision(wanted) => (1..=wanted).contains(&head.revision),
-                Target::Time(wanted) => head.unix_s < wanted,
-            };
+        let is_certain = match self.target {
+            Target::End => true,
+            Target::Revision(wanted) => (1..=wanted).contains(&head.revision),
+            Target::Time(wanted) => head.unix_s < wanted,
+        };
 
         let mut entries = Vec::new();
         while !body.is_empty() {
@@ -133,7 +143,7 @@ impl Replay {
                 return Err(PieceError::Damaged("it has a gap").into());
             }
             let revision = store.reader().revision();
-            let taken = self.take_entry(entry, is_certain, store);
+            let taken = self.take_entry(entry, is_certain || entry.index <= self.certain_index, store);
             if matches!(self.target, Target::Revision(_)) && store.reader().revision() > revision {
                 self.stamp_s = None;
             }
@@ -184,10 +194,11 @@ impl Replay {
         let mut left = &commands[..];
         while !left.is_empty() {
             let mut revising = left.iter().enumerate().filter(|(_, command)| may_revise(command));
-            let (next, rest) = left.split_at(revising.nth(room(store)).map_or(left.len(), |(position, _)| position));
-            if next.is_empty() {
+            let count = revising.nth(room(store)).map_or(left.len(), |(position, _)| position);
+            if count == 0 && !writes_nothing(&left[0], store) {
                 return Err(Stop::Reached);
             }
+            let (next, rest) = left.split_at(count.max(1));
             apply_part(entry, next, store)?;
             left = rest;
         }
@@ -244,6 +255,23 @@ fn apply_part(entry: &LogEntry, commands: &[Command], store: &mut Store) -> Resu
 fn may_revise(command: &Command) -> bool {
     use Operation::{DeleteRange, LeaseExpire, LeaseRevoke, Put, Txn};
     matches!(command.operation, Some(Put(_) | DeleteRange(_) | Txn(_) | LeaseRevoke(_) | LeaseExpire(_)))
+}
+
+/// Whether a command that can make a revision is known to make none in this store.
+fn writes_nothing(command: &Command, store: &Store) -> bool {
+    let reader = store.reader();
+    match &command.operation {
+        Some(Operation::DeleteRange(DeleteRangeRequest { key, range_end, .. })) => {
+            let (key, range_end) = (key.clone(), range_end.clone());
+            let counted = reader.range(&RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() });
+            counted.is_ok_and(|reply| reply.count == 0)
+        }
+        Some(Operation::Txn(txn)) => reader.txn_only_reads(txn),
+        Some(Operation::LeaseRevoke(LeaseRevokeRequest { id }) | Operation::LeaseExpire(LeaseExpire { id, .. })) => {
+            !reader.lease_has_keys(*id)
+        }
+        _ => false,
+    }
 }
 
 /// The commands of an entry; a change of members has none.

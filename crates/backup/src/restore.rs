@@ -171,7 +171,7 @@ impl<'a> Source<'a> {
         progress: &mut Progress<'_>,
     ) -> Result<bool, ReadError> {
         let logs = run.behind(replay.position(store));
-        replay.look_ahead(&logs);
+        replay.look_ahead(&logs, &run.logs);
 
         let objects: Vec<&Listed> = logs.into_iter().map(|log| run.object(Name::Log(log))).collect();
         self.read(&objects, done, progress, |head, body| {

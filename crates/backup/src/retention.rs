@@ -32,8 +32,11 @@ pub struct Pruned {
 pub fn prune(depot: &dyn Depot, order: &BackupOrder, now_s: Option<i64>) -> Result<Pruned, DepotError> {
     let (retention, folder) = (order.retention.unwrap_or(DEFAULT), names::folder(order));
     let mut pruned = Pruned::default();
-    for run in survey(depot)?.iter().filter(|run| run.lineage() == names::lineage(order)) {
-        let now_s = now_s.filter(|&now_s| run.folder == folder || has_ended_before(run, order, now_s));
+    let runs = survey(depot)?;
+    // Until this order has a copy, an earlier one is all that there is.
+    let has_copy = runs.iter().any(|run| run.folder == folder && !run.sound().bases.is_empty());
+    for run in runs.iter().filter(|run| run.lineage() == names::lineage(order)) {
+        let now_s = now_s.filter(|&now_s| run.folder == folder || has_copy && has_ended_before(run, order, now_s));
         let gone = now_s.map(|now_s| superfluous(run, run.folder == folder, &retention, now_s)).unwrap_or_default();
         let key_id = run.manifest.as_ref().map_or(0, |manifest| manifest.key_id);
         if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {

@@ -110,9 +110,9 @@ impl Found {
         Ok(Self { depot, runs, key, wish, plan, accepts_differences: false })
     }
 
-    /// The chosen order with all its objects.
-    pub(crate) fn order(&self) -> &Run {
-        self.runs.iter().find(|run| run.folder == self.plan.run.folder).expect("the plan is of one of these")
+    /// The orders of the chosen lineage whose names begin so, with all their objects.
+    pub(crate) fn lineage<'a>(&'a self, order: &'a str) -> impl Iterator<Item = &'a Run> {
+        self.runs.iter().filter(move |run| run.lineage() == self.plan.run.lineage() && run.folder.starts_with(order))
     }
 
     /// Restores in one way or another. If an object is damaged, or leads to another store than the members had, others take its place.

@@ -10,6 +10,9 @@ const NS_PER_S: i64 = 1_000_000_000;
 /// A mark vouches for the second that follows its stamp. So it comes shortly before that second begins, ns.
 const LEAD_NS: i64 = 30_000_000;
 
+/// How long a leader that stops waits for its last mark.
+const LAST_MARK_WAIT: Duration = Duration::from_millis(100);
+
 /// Notes the time for as long as the member runs.
 pub async fn run(backend: Backend) {
     let now_ns = || backend.cluster_clock().now_ns(Instant::now());
@@ -27,10 +30,19 @@ pub async fn run(backend: Backend) {
         let has_changed = applied.revision > reader.marked_revision()
             || applied.digest != noted_digest && reader.backup().running().is_some();
         if has_changed && backend.is_leader() {
-            let mark = TimeMark { unix_s: now_ns() / NS_PER_S, ..TimeMark::default() };
-            if backend.propose(None, Operation::TimeMark(mark)).await.is_ok() {
-                noted_digest = applied.digest;
-            }
+            noted_digest = if note(&backend).await { applied.digest } else { noted_digest };
         }
     }
+}
+
+/// Notes the time of a leader's last revisions. Otherwise they would get the time at which the next leader begins.
+pub async fn note_last(backend: &Backend) {
+    if backend.is_leader() && backend.reader().revision() > backend.reader().marked_revision() {
+        let _ = tokio::time::timeout(LAST_MARK_WAIT, note(backend)).await;
+    }
+}
+
+async fn note(backend: &Backend) -> bool {
+    let mark = TimeMark { unix_s: backend.cluster_clock().now_ns(Instant::now()) / NS_PER_S, ..TimeMark::default() };
+    backend.propose(None, Operation::TimeMark(mark)).await.is_ok()
 }

@@ -601,6 +601,7 @@ async fn stop_member(
 ) {
     let Running { backend, mailbox, waiting, transport, apply, disk, threads } = running;
     drop((apply, disk));
+    time_marks::note_last(&backend).await;
     let status = backend.status();
     if status.leader == status.id && !status.sole_voter {
         mailbox.post(Input::TransferLeader { to: 0 });

@@ -91,16 +91,16 @@ impl Backup {
         self.0.trial = Some(trial.clone());
     }
 
-    /// Keeps each member's newest report on the trial, and on the order if it names a problem.
+    /// Keeps each member's newest report on the trial, and on the order.
     pub(crate) fn report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
         let BackupState { order, reports, trial, .. } = &mut self.0;
-        let (reports, is_kept) = match (trial, order) {
-            (Some(trial), _) if trial.id == report.subject => (&mut trial.reports, true),
-            (_, Some(order)) if order.run == report.subject => (reports, !report.problem.is_empty()),
+        let reports = match (trial, order) {
+            (Some(trial), _) if trial.id == report.subject => &mut trial.reports,
+            (_, Some(order)) if order.run == report.subject => reports,
             _ => return,
         };
         reports.retain(|kept| kept.member != report.member && is_member(kept.member));
-        reports.extend(is_kept.then(|| report.clone()));
+        reports.push(report.clone());
     }
 }
 

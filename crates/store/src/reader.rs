@@ -173,6 +173,11 @@ impl StoreReader {
         hash::hash_kv(&self.core, revision)
     }
 
+    /// Whether a lease exists and has keys.
+    pub fn lease_has_keys(&self, id: i64) -> bool {
+        self.core.state.read().leases.get(id).is_some_and(|lease| !lease.keys.is_empty())
+    }
+
     /// A lease's granted TTL in seconds; `None`: no such lease.
     pub fn lease_ttl(&self, id: i64) -> Option<i64> {
         self.core.state.read().leases.get(id).map(|lease| lease.ttl_s)

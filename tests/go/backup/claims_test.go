@@ -215,9 +215,17 @@ func TestTheLastWritesAreUploadedAtTheEnd(t *testing.T) {
 	stop(s)
 	p.expect(p.value(), 0, "before the signal")
 
+	stopped := time.Now().Add(time.Second).Truncate(time.Second)
+	Eventually(t, ReadyLimit, "the next second", func() error {
+		if time.Now().Before(stopped) {
+			return Wanted("%s", stopped)
+		}
+		return nil
+	})
 	s.Start("", "new")
 	p.await(s, 0, "Backup to "+p.path)
 	p.write(s, "early")
+	p.expect(p.value("--at", stopped.Format(time.RFC3339)), 0, "before the signal")
 	put(t, s, "k", "before the stop")
 	p.expect(p.ctl(s, "backup", "stop"), 0, "stopped")
 	p.expect(p.value(), 0, "before the stop")

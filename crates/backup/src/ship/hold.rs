@@ -17,6 +17,8 @@ use quorate_proto::quoratepb::{BackupManifest, BackupMark, LogEntry};
 /// The tokens that a mark keeps. A slow write of a former uploader may arrive after those of the next one.
 pub(super) const TOKENS_MAX: usize = 16;
 
+/// A member that has moved waits for the original to draw a token, in case it is a copy, ms.
+pub(super) const MOVED_WAIT_MS: u64 = 45_000;
 pub(super) const MOVED: &str =
     "its data folder or its URLs have changed, so it may be a copy. It waits 45 s for a sign of the original";
 const AHEAD: &str = "the backup has changes that this cluster lacks. If it runs on a copy of another's data folder, \

@@ -6,6 +6,7 @@
 use super::Work;
 use crate::catalog::{Run, Stretch};
 use crate::depot::{DepotError, Listed};
+use crate::manifest;
 use crate::names::{BaseName, Name};
 use crate::object::{PART_BYTES, ReadBack};
 use crate::piece::PieceError;
@@ -24,6 +25,8 @@ const TURN_BYTES: u64 = 2 * PART_BYTES;
 /// A turn makes at most so many requests.
 const TURN_REQUESTS: usize = 32;
 
+/// The pause after an old object could not be read, ms.
+const RETRY_MS: u64 = 2_000;
 /// So many failures in a row make an object count as damaged.
 const FAILURES_MAX: u32 = 5;
 
@@ -154,7 +157,13 @@ impl Inventory {
                 self.rested_ms = now_ms + step_bytes / rate;
             }
 
-            match self.step(&mut read_back, work)? {
+            let stepped = self.step(&mut read_back, work);
+            if stepped.is_err() && urgency != Urgency::Now {
+                // An old object is no reason to call the backup broken.
+                (self.paused, self.rested_ms) = (Some((urgency, read_back)), now_ms + RETRY_MS);
+                break;
+            }
+            match stepped? {
                 None => self.reading = Some((urgency, read_back)),
                 Some(verdict) => {
                     let (object, is_sound) = (read_back.object().clone(), verdict.is_ok());
@@ -174,7 +183,7 @@ impl Inventory {
         Ok(has_news)
     }
 
-    /// Reads the next part. An object that fails again and again, although the storage lists it, is as good as damaged.
+    /// Reads the next part. An object that fails again and again, although the manifest can be read, is as good as damaged.
     fn step(
         &mut self,
         read_back: &mut ReadBack,
@@ -182,14 +191,16 @@ impl Inventory {
     ) -> Result<Option<Result<(), PieceError>>, DepotError> {
         let (outcome, name) = (read_back.step(work.depot), &read_back.object().name);
         let failures = self.failing.take_if(|(failing, _)| failing == name).map_or(0, |(_, failures)| failures);
-        match outcome {
-            Err(_) if failures + 1 >= FAILURES_MAX => Ok(Some(Err(PieceError::Damaged("it cannot be read")))),
-            Err(error) => {
-                self.failing = Some((name.clone(), failures + 1));
-                Err(error)
-            }
-            outcome => outcome,
+        if outcome.is_ok() {
+            return outcome;
         }
+
+        manifest::read(work.depot, work.folder)?;
+        if failures + 1 >= FAILURES_MAX {
+            return Ok(Some(Err(PieceError::Damaged("it cannot be read"))));
+        }
+        self.failing = Some((name.clone(), failures + 1));
+        outcome
     }
 
     /// The object to go on with, if it is time.
@@ -213,7 +224,8 @@ impl Inventory {
     }
 
     pub(super) fn findings(&self) -> Findings {
-        let reaching = |run: &Run| run.stretches().pop().filter(|stretch| stretch.last >= self.index);
+        // A new copy may be ahead of the log for a moment, and is then a stretch of its own.
+        let reaching = |run: &Run| run.stretches().into_iter().find(|stretch| stretch.last >= self.index);
         let usable = self.not_damaged();
         let stretch = reaching(&usable);
 

@@ -233,7 +233,7 @@ impl Shipper {
             // A member that replays its log passes through old orders, which must get nothing more.
             Role::Uploader(uploader) if end == End::Order && !uploader.holds() => Ok(()),
             Role::Uploader(uploader) => uploader.finish(end, &mut work, mark),
-            Role::Standby(_) if end == End::Order || view.is_covered_by(mark) => Ok(()),
+            Role::Standby(_) if end == End::Order || view.is_covered_by(mark) || standby::has_moved(&work) => Ok(()),
             Role::Standby(_) => Uploader::new(member, mark, now).finish(end, &mut work, mark),
         }
     }

@@ -32,11 +32,17 @@ pub(super) struct Standby {
     /// Whether the last check could expect a manifest.
     expected_manifest: bool,
     proposed_ms: Option<u64>,
+    /// When it first saw the order.
+    begun_ms: Option<u64>,
 }
 
 impl Standby {
     pub(super) fn turn(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Option<Operation> {
         let now_ms = work.now.ms;
+        if has_moved(work) && now_ms < *self.begun_ms.get_or_insert(now_ms) + hold::MOVED_WAIT_MS {
+            return None;
+        }
+
         // What an uploader with a problem does is no progress.
         let progress =
             if mark.problem.is_empty() { (mark.member, mark.index, mark.checked_unix_s) } else { (mark.member, 0, 0) };
@@ -103,9 +109,12 @@ impl Standby {
     fn report(&self, work: &Work<'_>) -> Option<Operation> {
         let told = work.view.state.reports.iter().find(|report| report.member == work.member.id);
         let is_current = match (told, &self.trouble) {
-            (None, None) => true,
+            (Some(told), _) if told.home != work.member.home => false,
+            (Some(told), None) => told.problem.is_empty(),
             (Some(told), Some((_, is_apart))) => {
-                told.is_apart == *is_apart && work.now.unix_s.abs_diff(told.unix_s) * 1_000 < CHECK_INTERVAL_MS
+                !told.problem.is_empty()
+                    && told.is_apart == *is_apart
+                    && work.now.unix_s.abs_diff(told.unix_s) * 1_000 < CHECK_INTERVAL_MS
             }
             _ => false,
         };
@@ -115,7 +124,20 @@ impl Standby {
 
         let (problem, is_apart) = self.trouble.clone().unwrap_or_default();
         let (subject, member, key_id) = (work.order.run, work.member.id, id_of(work.member.key.as_ref()));
-        let report = BackupReport { subject, member, unix_s: work.now.unix_s, problem, is_apart, key_id };
+        let report = BackupReport {
+            subject,
+            member,
+            unix_s: work.now.unix_s,
+            problem,
+            is_apart,
+            key_id,
+            home: work.member.home,
+        };
         Some(Operation::BackupReport(Box::new(report)))
     }
+}
+
+/// Whether this member ran in another place when it last reported. It may be one of a cloned cluster.
+pub(super) fn has_moved(work: &Work<'_>) -> bool {
+    work.view.state.reports.iter().any(|report| report.member == work.member.id && report.home != work.member.home)
 }

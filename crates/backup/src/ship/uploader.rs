@@ -2,7 +2,7 @@
 //!
 //! Invariant: the copy in a mark was found in the storage, and what a mark calls proven was read back from there.
 
-use super::hold::{self, MOVED, TOKENS_MAX};
+use super::hold::{self, MOVED, MOVED_WAIT_MS, TOKENS_MAX};
 use super::inventory::{Findings, Inventory};
 use super::log::LogUpload;
 use super::{CHECK_INTERVAL_MS, End, Failure, Member, Now, PROPOSAL_MS, Turn, Work, other_key, shortened};
@@ -29,8 +29,6 @@ const CHECK_INTERVAL_MS_MAX: u64 = 45_000;
 const RETRY_MS: (u64, u64) = (500, 15_000);
 /// The same for copies of the store. Another member takes over sooner.
 const COPY_RETRY_MS: (u64, u64) = (15_000, 600_000);
-/// A member that has moved waits for the original to draw a token, in case it is a copy, ms.
-const MOVED_WAIT_MS: u64 = 45_000;
 /// The store is copied again when the log behind the last copy is as long as it, but not before this, bytes.
 const BASE_BYTES_MIN: u64 = 32 << 20;
 /// Or when the log has so many objects: a restore fetches each.

@@ -1,14 +1,18 @@
 //! Holds what status says against what a restore gives, while objects, keys, places and clusters are tampered with.
 
 use crate::scene::Scene;
+use quorate_backup::base;
 use quorate_backup::choice::Target;
 use quorate_backup::depot::Depot;
 use quorate_backup::key::Key;
 use quorate_backup::memory_depot::{Fault, MemoryDepot};
 use quorate_backup::names::{LogName, Name, folder};
+use quorate_backup::piece::Press;
 use quorate_backup::retention::prune;
 use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
 use quorate_testing::SeededRandom;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 
 /// Within this time status must have noticed, s.
 const NOTICE_S: i64 = 100;
@@ -179,9 +183,10 @@ fn of_a_cluster_and_its_clone_only_one_goes_on() {
         let (mut clone, mut clones_random) = (original.cloned(), SeededRandom::new(1_000 + seed));
         let has_moved = seed % 2 == 0;
         if has_moved {
-            clone.machines[0].member.home = 77;
-            // The clone is a single member.
-            clone.machines[1].member.key = Some(Key::of(&[b'o'; 32]).unwrap());
+            clone.machines.iter_mut().for_each(|machine| machine.member.home += 70);
+            // The original is down for a while.
+            clone.pass(30, &mut clones_random);
+            original.unix_s += 30;
         }
 
         for _ in 0..NOTICE_S {
@@ -206,18 +211,44 @@ fn of_a_cluster_and_its_clone_only_one_goes_on() {
 #[test]
 fn a_cluster_prunes_nothing_of_another() {
     let (mut scene, mut random) = running(1, false);
-    let retention = Some(BackupRetention::default());
     let begun_s = scene.unix_s;
     scene.pass(200, &mut random);
+    let order = |run, lineage, unix_s| BackupOrder {
+        run,
+        lineage,
+        unix_s,
+        retention: Some(BackupRetention::default()),
+        ..BackupOrder::default()
+    };
+    let copy = |order: &BackupOrder| {
+        let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
+        base::write(&scene.depot, order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+    };
+    let is_there = || !scene.depot.list(&folder(&scene.order)).unwrap().is_empty();
 
     // The second shares the lineage, as a clone does that was given an order of its own.
-    for lineage in [99, scene.order.run] {
-        let other = BackupOrder { run: 99, lineage, unix_s: begun_s, retention, ..BackupOrder::default() };
+    for other in [order(97, 97, begun_s), order(98, scene.order.run, begun_s)] {
+        copy(&other);
         assert_eq!(prune(&scene.depot, &other, Some(scene.unix_s + 10)).unwrap().objects, 0);
     }
 
-    let successor =
-        BackupOrder { run: 99, lineage: scene.order.run, unix_s: scene.unix_s, retention, ..BackupOrder::default() };
+    let successor = order(99, scene.order.run, scene.unix_s);
     prune(&scene.depot, &successor, Some(scene.unix_s + 1_000)).unwrap();
-    assert_eq!(scene.depot.list(&folder(&scene.order)).unwrap(), []);
+    assert!(is_there(), "the successor has no copy yet");
+    copy(&successor);
+    prune(&scene.depot, &successor, Some(scene.unix_s + 1_000)).unwrap();
+    assert!(!is_there());
+}
+
+#[test]
+fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
+    let (mut scene, mut random) = running(1, false);
+    let proven = scene.mark().proven;
+    scene.change(&mut random);
+    let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
+    base::write(&scene.depot, &scene.order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+    scene.machines[0].shipper.as_mut().unwrap().copied(Default::default(), Ok(()));
+
+    scene.pass(5, &mut random);
+    assert_eq!((scene.health(), scene.mark().proven), (Default::default(), proven));
 }

@@ -10,7 +10,7 @@ use quorate_backup::memory_depot::MemoryDepot;
 use quorate_backup::names::{LogName, Name, folder};
 use quorate_backup::piece::Press;
 use quorate_proto::Message;
-use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
+use quorate_proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest, PutRequest};
 use quorate_proto::quoratepb::BackupPiece;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_testing::SeededRandom;
@@ -107,7 +107,8 @@ fn a_revision_comes_back_with_the_users_that_were_added_before_the_next() {
     let mut wanted = Vec::new();
     for name in ["a", "b"] {
         scene.commit(puts(3));
-        scene.commit(vec![user(name)]);
+        let absent = DeleteRangeRequest { key: "absent".into(), ..Default::default() };
+        scene.commit(vec![Operation::DeleteRange(absent), Operation::Txn(Default::default()), user(name)]);
         wanted.push(scene.newest().clone());
     }
     scene.pass(5, random);

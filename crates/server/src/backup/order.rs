@@ -6,7 +6,8 @@ use super::trial::{self, Outcome};
 use super::{Backup, LOOK_INTERVAL, unix_s};
 use quorate_backup::key::describe;
 use quorate_backup::ship::is_contested;
-use quorate_backup::{names, retention};
+use quorate_backup::{catalog, names, retention};
+use quorate_depot::{Purpose, open};
 use quorate_member::board::CallError;
 use quorate_member::{beat, feature_level};
 use quorate_proto::quoratepb::command::Operation;
@@ -137,12 +138,15 @@ pub(crate) async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
     let index = reader.boundary().index;
     let lack = loop {
         let view = reader.backup();
-        let Some((_, mark)) = view.running() else {
+        let Some((order, mark)) = view.running() else {
             return Err(Refusal::Impossible("no backup is running".to_owned()));
         };
         // The backup of another cluster lacks nothing of its own.
-        if mark.is_superseded || mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+        if mark.is_superseded {
             break None;
+        }
+        if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+            break find_end(order, mark.index).await.err().map(|cause| format!("the backup has stopped, but {cause}"));
         }
         if !mark.problem.is_empty() || Instant::now() >= deadline {
             let lacks = if mark.proven.is_some() {
@@ -156,6 +160,16 @@ pub(crate) async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
         tokio::time::sleep(UPLOAD_LOOK_INTERVAL).await;
     };
     Ok((BackupOrder { run: 0, ..current(backup).0 }, lack))
+}
+
+/// Checks that the storage has a way to an entry. Nobody looks at an order after its end.
+async fn find_end(order: &BackupOrder, index: u64) -> Result<(), String> {
+    let (url, folder) = (order.url.clone(), names::folder(order));
+    let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &folder)).await;
+    let run =
+        listed.map_err(|error| error.to_string())?.map_err(|error| format!("this member cannot check it: {error}"))?;
+    let is_there = run.stretches().last().is_some_and(|stretch| stretch.last >= index);
+    is_there.then_some(()).ok_or_else(|| "objects of it are missing; `quorate backup list` shows the rest".to_owned())
 }
 
 /// Has the leader order what its flags say, once. Whoever changes or stops the backup later is not overruled.

@@ -1,4 +1,4 @@
-//! `backup verify`: restores a moment. Without `--to` it also reads the order's other objects, and looks for gaps.
+//! `backup verify`: restores a moment. Without `--to` it also reads all other objects of the cluster, and looks for gaps.
 
 use super::chosen;
 use crate::ctl::failure::Failure;
@@ -9,7 +9,8 @@ use quorate_backup::choice::{Target, time};
 use quorate_backup::depot::{Depot, Listed};
 use quorate_backup::names::Name;
 use quorate_backup::object::ReadBack;
-use quorate_backup::retention;
+use quorate_backup::{key, retention};
+use quorate_proto::quoratepb::BackupManifest;
 use quorate_text::counted;
 use quorate_text::flags::Values;
 use std::collections::BTreeMap;
@@ -19,15 +20,16 @@ const FIRST_COPY_S: i64 = 2;
 
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 1)?;
-    let planned = found.order().clone();
     let (restored, outcome) = Restored::of(&mut found)?;
     outcome.tell_notes();
 
     let is_of_all = outcome.plan.target == Target::End;
-    let damaged = if is_of_all { damaged(&found, &planned)? } else { BTreeMap::new() };
-    let gaps = if is_of_all { gaps(&planned.only(|path| !damaged.contains_key(path))) } else { Vec::new() };
-    let verdict =
-        if is_of_all && damaged.is_empty() && gaps.is_empty() { "The backup is whole" } else { "That moment is sound" };
+    let mut flaws = Flaws::default();
+    for run in found.lineage(values.text("order")).filter(|_| is_of_all) {
+        flaws.look_at(&found, run)?;
+    }
+
+    let verdict = if is_of_all && flaws.lines.is_empty() { "The backup is whole" } else { "That moment is sound" };
     println!(
         "{verdict}: restored revision {} with {}, and compared it with the members' data at {}.",
         outcome.reached.revision,
@@ -35,14 +37,38 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
         counted(outcome.reached.compared, "moment")
     );
     println!("It is {}.", outcome.moment());
-    gaps.iter().for_each(|gap| println!("{gap}"));
-    damaged.iter().for_each(|(name, reason)| println!("{name}: {reason}"));
-
-    // What the members know of, they have made up for with a new copy.
-    let known = planned.manifest.as_ref().map_or(&[][..], |manifest| &manifest.damaged);
-    match damaged.keys().filter(|name| !known.contains(name)).count() {
+    flaws.lines.iter().for_each(|line| println!("{line}"));
+    match flaws.unknown_damage {
         0 => Ok(()),
-        count => Err(Failure::failed(format!("{} cannot be read: check the storage", counted(count as u64, "object")))),
+        count => Err(Failure::failed(format!("{} cannot be read: check the storage", counted(count, "object")))),
+    }
+}
+
+/// What is wrong beside the restored moment.
+#[derive(Default)]
+struct Flaws {
+    lines: Vec<String>,
+    /// Damaged objects that the members have not made up for with a new copy.
+    unknown_damage: u64,
+}
+
+impl Flaws {
+    fn look_at(&mut self, found: &Found, run: &Run) -> anyhow::Result<()> {
+        let manifest = run.manifest.clone().unwrap_or_default();
+        if run.folder != found.plan.run.folder && manifest.key_id != key::id_of(found.key.as_ref()) {
+            self.lines.push(format!("Order {} was not read: it needs {}.", run.folder, key::describe(manifest.key_id)));
+            return Ok(());
+        }
+
+        let damaged = damaged(found, run)?;
+        let sound = run.only(|path| !damaged.contains_key(path));
+        self.lines.extend(gaps(&sound));
+        if sound.bases.is_empty() && !run.logs.is_empty() {
+            self.lines.push(format!("Order {} has no whole copy of the store.", run.folder));
+        }
+        self.lines.extend(damaged.iter().map(|(name, reason)| format!("{name}: {reason}")));
+        self.unknown_damage += damaged.keys().filter(|name| !manifest.damaged.contains(name)).count() as u64;
+        Ok(())
     }
 }
 
@@ -50,6 +76,7 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
 fn damaged(found: &Found, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
     let (base, logs) = (found.plan.base, found.plan.run.behind(found.plan.base.index));
     let was_read = |name: &Name| match name {
+        _ if run.folder != found.plan.run.folder => false,
         Name::Base(other) => *other == base,
         Name::Log(log) => logs.binary_search(log).is_ok(),
     };
@@ -88,6 +115,11 @@ fn gaps(run: &Run) -> Vec<String> {
     for (position, stretch) in stretches.iter().enumerate().filter(|(_, stretch)| is_unplanned(stretch)) {
         let (revision, since) = (stretch.from.revision, time(stretch.since_s()));
         if let Some(before) = stretches[..position].last() {
+            // A new copy is ahead of the log for a moment.
+            let is_ahead = |manifest: &BackupManifest| manifest.index <= before.last && !manifest.has_ended;
+            if run.manifest.as_ref().is_some_and(is_ahead) && run.logs.iter().all(|log| log.last <= before.last) {
+                continue;
+            }
             let until = time(before.until_s);
             gaps.push(format!(
                 "There is a gap between revision {} at {until} and revision {revision} at {since}.",
