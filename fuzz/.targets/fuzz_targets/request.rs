@@ -1,15 +1,11 @@
 //! A request's body in pieces (the first byte says how long they are), the scanner, and the decoder behind it.
 #![no_main]
 
-#[path = "../../grpc.rs"]
-#[allow(dead_code)]
-mod grpc;
-
 use bytes::Bytes;
-use grpc::request::MessageReader;
 use http_body::{Body, Frame};
 use libfuzzer_sys::fuzz_target;
 use prost::Message;
+use quorate_net::grpc::request::MessageReader;
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::shape::ETCDSERVERPB_TXNREQUEST;
 use quorate_proto::shape::check;
@@ -50,6 +46,6 @@ fuzz_target!(|input: &[u8]| {
         && let Ok(request) = TxnRequest::decode(bytes)
     {
         let encoded = request.encode_to_vec();
-        assert_eq!(check(&encoded, &ETCDSERVERPB_TXNREQUEST, 128), Ok(()));
+        assert!(check(&encoded, &ETCDSERVERPB_TXNREQUEST, 128).is_ok());
     }
 });
