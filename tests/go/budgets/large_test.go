@@ -11,6 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 
 	. "quorate/tests/harness"
 )
@@ -120,7 +121,7 @@ func TestLargeV2AnswersTakeTurns(t *testing.T) {
 	n.within("a v2 directory of large values", func() { read(ask("GET", "", ""), 60) })
 }
 
-// TestAClientOfAProxyMayPause leaves a small event of each of many watchers unread. That is little memory, and no reason to close it.
+// TestAClientOfAProxyMayPause leaves a small event of each of many watchers unread, and many gets. That is little memory, and no reason to close it.
 func TestAClientOfAProxyMayPause(t *testing.T) {
 	t.Parallel()
 	const watchers = 3_000
@@ -133,7 +134,15 @@ func TestAClientOfAProxyMayPause(t *testing.T) {
 	}
 
 	n.store("data", watchers, 500)
+	n.store("large", 1, 100_000)
+	conn, request := n.connect(), encode(t, &pb.RangeRequest{Key: key("large", 0)})
+	var gets []grpc.ClientStream
+	for range 800 {
+		gets = append(gets, ask(t, n.ctx, conn, rangePath, request))
+	}
+
 	n.await(300)
+	expect(t, "gets that were not read at once", gets, codes.OK)
 	for events := 0; events < watchers; {
 		reply := &pb.WatchResponse{}
 		must(t, stream.RecvMsg(reply))

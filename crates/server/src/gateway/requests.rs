@@ -18,6 +18,8 @@ use std::task::{Context, Poll, ready};
 
 /// Bytes of a body that are read and thrown away, so that its sender takes the answer and the connection can go on.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
+/// The most memory of the scanner's stack.
+const SCANNER_BYTES_MAX: usize = 16 << 10;
 
 /// What a body holds next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,8 +87,7 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             }
             if self.scanner.is_at_start() {
                 // Nothing but blanks so far.
-                self.buffer.clear();
-                self.scanned = 0;
+                (self.buffer, self.scanned, self.arriving) = (BytesMut::new(), 0, None);
             }
             if self.buffer.len() > self.value_bytes_max {
                 self.ended = true;
@@ -97,6 +98,11 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
             if self.ended {
                 return Poll::Ready(self.at_end());
             }
+            // What came behind the last value counts, too. So does the scanner's stack, with a byte for each level.
+            let bytes = self.buffer.capacity() + self.buffer.len().min(SCANNER_BYTES_MAX);
+            if !Arriving::hold_text(&mut self.arriving, &self.connection, bytes) {
+                return Poll::Ready(self.refuse(NO_ROOM));
+            }
             let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
                 let late = self.arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx));
                 return late.map(|()| self.refuse(TOO_SLOW));
@@ -105,9 +111,6 @@ impl<B: Body<Data = Bytes> + Unpin> Values<B> {
                 Some(Ok(frame)) => {
                     if let Ok(data) = frame.into_data() {
                         self.buffer.extend_from_slice(&data);
-                    }
-                    if !Arriving::hold_text(&mut self.arriving, &self.connection, self.buffer.capacity()) {
-                        return Poll::Ready(self.refuse(NO_ROOM));
                     }
                 }
                 Some(Err(_)) => (self.ended, self.broke_off) = (true, true),

@@ -139,10 +139,15 @@ fn headers_of_call(headers: &HeaderMap) -> HeaderMap {
     told
 }
 
+/// The library's buffer stays as large as the largest frame that it has sent.
+const FRAME_BYTES_MAX: usize = 8 << 10;
+
 fn settings() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .write_buffer_size(0)
+        // The answers to pings of a client that does not read would pile up.
+        .max_write_buffer_size(4 * FRAME_BYTES_MAX)
         .max_frame_size(Some(MESSAGE_BYTES_MAX))
         .max_message_size(Some(MESSAGE_BYTES_MAX))
 }
@@ -215,8 +220,9 @@ async fn say(answers: &mut SplitSink<Socket, Message>, mut body: ReplyBody, conn
         let mut bytes = frame.into_data().unwrap_or_default();
         let _held = connection.waits(bytes.len());
         while !bytes.is_empty() {
-            let end = bytes.iter().position(|byte| *byte == b'\n');
-            let mut piece = bytes.split_to(end.map_or(bytes.len(), |end| end + 1));
+            let most = bytes.len().min(FRAME_BYTES_MAX);
+            let end = bytes[..most].iter().position(|byte| *byte == b'\n');
+            let mut piece = bytes.split_to(end.map_or(most, |end| end + 1));
             if let Some(begun) = held.take() {
                 answers.send(part(begun, kind, false)).await?;
                 kind = Data::Continue;
@@ -280,6 +286,20 @@ mod tests {
         assert_eq!(token(&[(SEC_WEBSOCKET_PROTOCOL, "json")]).as_deref(), Some(""));
         assert_eq!(token(&[(COOKIE, "x=y; token=\"a\"; token=b")]).as_deref(), Some("Bearer a"));
         assert_eq!(token(&[(COOKIE, "x=y"), (SEC_WEBSOCKET_PROTOCOL, "Bearer,b")]).as_deref(), Some("Bearer b"));
+    }
+
+    #[tokio::test]
+    async fn a_long_line_passes_a_bounded_buffer() {
+        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let ours: Box<dyn Duplex> = Box::new(ours);
+        let (mut answers, _) = Socket::from_raw_socket(ours, Role::Server, Some(settings())).await.split();
+        let line = "x".repeat(20 * FRAME_BYTES_MAX);
+        let body = ReplyBody::Content(format!("{line}\n").into());
+        say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
+
+        let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
+        assert_eq!(client.next().await.expect("a message").expect("a whole one").into_data(), line);
+        assert!(settings().max_write_buffer_size < line.len());
     }
 
     #[tokio::test]

@@ -9,9 +9,13 @@ use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerp
 use quorate_member::board::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
+use quorate_net::turns;
 use quorate_proto::method::Access;
 use quorate_store::auth::{Act, AuthError};
 use std::sync::Arc;
+
+/// Checking a lease takes as long as making so many bytes of an answer.
+const LEASE_WORK: u64 = 128;
 
 /// The state of users and roles by which a request is authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,11 @@ impl Request {
     pub(crate) async fn authorize(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Result<Authorized, Status> {
         if freshness == Freshness::Linearizable {
             self.gate.backend.read_barrier().await?;
+        }
+        if matches!(act, Act::LeaseLeases) && self.gate.backend.reader().auth_enabled() {
+            // The check visits every lease, also for a caller that it refuses.
+            Box::pin(turns::next(self.connection().number())).await;
+            turns::made(LEASE_WORK * self.gate.backend.reader().stats().leases);
         }
         match self.try_authorize(act) {
             Ok(authorized) => Ok(authorized),

@@ -1,7 +1,7 @@
 //! Counts what a member sends for a client that does not read.
 //!
 //! HTTP/2 lets the member send a window ahead on each stream, into buffers of the library that nobody counts. So the proxy reads
-//! one chunk ahead of the client, and charges the client a whole window for as long as that chunk waits.
+//! ahead of the client and counts that. Only if there is still more, it charges a whole window beside it.
 
 use futures::StreamExt;
 use futures::stream::poll_fn;
@@ -10,12 +10,16 @@ use quorate_net::grpc::body::ChunkStream;
 use quorate_net::load::Opened;
 use quorate_proto::method::{Kind, Method};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 /// A client that reads has taken a chunk by then, however busy the proxy's thread is.
 pub(super) const GRACE: Duration = Duration::from_millis(20);
+
+/// Chunks of a few bytes are not counted, so each takes this much of the room.
+const SHARE_BYTES_MIN: usize = 16 << 10;
 
 /// Waits for a client to take something, while its stream from the member is not read.
 async fn counted<T>(windows: usize, connection: &Opened, taking: impl Future<Output = T>) -> T {
@@ -31,11 +35,16 @@ async fn counted<T>(windows: usize, connection: &Opened, taking: impl Future<Out
 pub(super) fn read_ahead(method: Method, mut chunks: ChunkStream, connection: Opened) -> ChunkStream {
     // A member holds a message of a stream whole. The client must run out of room here before the proxy does there.
     let windows = if method.kind() == Kind::Unary { 1 } else { 4 };
-    let (sender, mut receiver) = mpsc::channel(1);
+    let room = Arc::new(Semaphore::new(STREAM_WINDOW_BYTES as usize));
+    // The room bounds the channel.
+    let (sender, mut receiver) = mpsc::unbounded_channel();
     let reading = async move {
         while let Some(chunk) = chunks.next().await {
-            let is_last = chunk.is_err();
-            if counted(windows, &connection, sender.send(chunk)).await.is_err() || is_last {
+            let bytes = chunk.as_ref().map_or(0, |chunk| chunk.bytes.len());
+            let (held, is_last) = (connection.waits(bytes), chunk.is_err());
+            let share = bytes.clamp(SHARE_BYTES_MIN, STREAM_WINDOW_BYTES as usize) as u32;
+            let permit = counted(windows, &connection, room.clone().acquire_many_owned(share)).await;
+            if sender.send((chunk, held, permit)).is_err() || is_last {
                 return;
             }
         }
@@ -44,6 +53,6 @@ pub(super) fn read_ahead(method: Method, mut chunks: ChunkStream, connection: Op
     let task = scopeguard::guard(tokio::spawn(reading), |task| task.abort());
     Box::pin(poll_fn(move |cx| {
         let _ = &task;
-        receiver.poll_recv(cx)
+        receiver.poll_recv(cx).map(|taken| taken.map(|(chunk, ..)| chunk))
     }))
 }
