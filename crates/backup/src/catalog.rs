@@ -80,7 +80,12 @@ pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
 pub fn survey(depot: &dyn Depot) -> Result<Vec<Run>, DepotError> {
     let mut runs = runs(depot.list("")?);
     for run in &mut runs {
-        run.manifest = manifest::read(depot, &run.folder)?;
+        let (listed_end, manifest) = (run.end(), manifest::read(depot, &run.folder)?);
+        // The members may have uploaded more since the listing.
+        if manifest.as_ref().is_some_and(|manifest| manifest.index > listed_end) {
+            *run = list(depot, &run.folder)?;
+        }
+        run.manifest = manifest;
     }
     Ok(runs)
 }

@@ -157,7 +157,7 @@ impl Wish {
             (None, Some(later)) => format!("the oldest moment that is kept is {later}"),
             (Some((_, earlier)), Some(later)) => format!("the backup has a gap between {earlier} and {later}"),
             (Some((revision, earlier)), None) if self.target == Target::End => format!(
-                "the newest part of the backup is missing or damaged: it leads only to {earlier}. --to={revision} restores that"
+                "the newest part of the backup is missing, damaged or still on its way: it leads only to {earlier}. --to={revision} restores that"
             ),
             (Some((_, earlier)), None) => format!("the backup leads only to {earlier}"),
         }

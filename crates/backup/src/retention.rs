@@ -72,7 +72,8 @@ pub fn superfluous(whole: &Run, is_running: bool, retention: &BackupRetention, n
     let idle_until = whole.manifest.as_ref().map(|manifest| manifest.covered_unix_s);
     if is_running || times.chain(idle_until).any(|unix_s| unix_s > all_since) {
         bases.extend(whole.bases.iter().filter(|base| base.index >= from || base.unix_s > all_since));
-        logs.extend(whole.logs.iter().filter(|log| log.last > from));
+        // The log before a copy goes with the copy before that.
+        logs.extend(whole.logs.iter().filter(|log| log.last > from || first == whole.bases.first()));
     }
     for (period_s, since) in [(HOUR_S, now_s.saturating_sub(hourly_s)), (DAY_S, now_s.saturating_sub(daily_s))] {
         for (base, chain) in last_moments(run, period_s, since, all_since) {

@@ -38,16 +38,24 @@ impl LogUpload {
         Self { piece_bytes: PIECE_BYTES_MAX, recent: Vec::new() }
     }
 
-    /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens.
+    /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens. `may_skip`: entries that
+    /// this member lacks are given up.
     pub(super) fn next(
         &mut self,
         work: &mut Work<'_>,
         mark: &BackupMark,
         done: &mut BackupMark,
+        may_skip: bool,
     ) -> Result<Uploaded, Failure> {
         let applied = work.view.applied;
         let entries = work.log.read(done.index + 1, applied.index, self.piece_bytes)?;
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(Uploaded::default()) };
+        let follows_gap = first > done.index + 1;
+        if follows_gap && !may_skip {
+            hold::confirm(work, mark)?;
+            return Err(Failure::Lacking);
+        }
+
         let (mut raw, mut last) = (Vec::new(), first);
         for (entry, index) in entries.iter().zip(first..).take_while(|(entry, index)| entry.index == *index) {
             put_message(&mut raw, entry);
@@ -68,7 +76,6 @@ impl LogUpload {
         put?;
 
         // No joined object spans a gap or a step of the clocks, so that both show in the names.
-        let follows_gap = first > done.index + 1;
         let is_set_back = unix_s < done.unix_s;
         if follows_gap || is_set_back {
             self.recent.clear();

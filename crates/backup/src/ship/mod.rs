@@ -58,6 +58,8 @@ pub struct Now {
     pub rank: u64,
     /// Whether the member that uploads is out, or cannot be reached.
     pub is_uploader_gone: bool,
+    /// Whether the cluster has no other member.
+    pub is_alone: bool,
 }
 
 /// What came of a turn.
@@ -89,6 +91,8 @@ enum Failure {
     NotHeld,
     /// Another cluster has written to the order's folder.
     Superseded,
+    /// The storage works, but this member's log lacks the next entries.
+    Lacking,
 }
 
 impl From<DepotError> for Failure {

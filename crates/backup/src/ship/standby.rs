@@ -81,7 +81,7 @@ impl Standby {
             Err(Failure::NotHeld) => apart(),
             Err(Failure::Passing(text)) => Some((shortened(&text), false)),
             // The uploader deals with another cluster.
-            Ok(_) | Err(Failure::Superseded) => None,
+            Ok(_) | Err(Failure::Superseded | Failure::Lacking) => None,
         };
         self.check_ms = work.now.ms + if self.trouble.is_some() { RECHECK_MS } else { CHECK_INTERVAL_MS };
     }

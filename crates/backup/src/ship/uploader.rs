@@ -36,6 +36,10 @@ const LOG_OBJECTS_MAX: u64 = 4_096;
 /// A manifest names at most so many damaged objects.
 const DAMAGED_MAX: usize = 1_024;
 
+/// An uploader that lacks entries gives the other members so long to take over, ms.
+const LACKING_WAIT_MS: u64 = 15_000;
+const LACKING: &str = "its log lacks entries that another member may have";
+
 /// Exponential back-off for one kind of work.
 #[derive(Default)]
 struct Attempts {
@@ -73,6 +77,10 @@ pub(super) struct Uploader {
     /// The manifest as this process last wrote it.
     written: BackupManifest,
     survey_ms: u64,
+    /// Since when the storage works and this member's log has a gap.
+    lacking_since_ms: Option<u64>,
+    /// The time of its last turn, s since 1970.
+    turn_unix_s: i64,
     inventory: Inventory,
     log: LogUpload,
     /// Whether it has uploaded anything. A mark of release 0.2.0 may claim a part of an entry that is not uploaded.
@@ -95,6 +103,8 @@ impl Uploader {
             token: None,
             written: BackupManifest::default(),
             survey_ms: 0,
+            lacking_since_ms: None,
+            turn_unix_s: 0,
             inventory: Inventory::default(),
             log: LogUpload::new(),
             has_uploaded: mark.checked_unix_s != 0,
@@ -116,6 +126,7 @@ impl Uploader {
             *self = Self::new(work.member, mark, work.now);
         }
 
+        self.turn_unix_s = work.now.unix_s;
         let (problem, is_behind) = match work.key_problem().map_or_else(|| Ok(self.step(work, mark)), Err) {
             Err(problem) => (Some(problem), false),
             Ok(Ok(is_behind)) => (self.problem(), is_behind),
@@ -201,6 +212,7 @@ impl Uploader {
     fn note(&mut self, failure: Failure, now_ms: u64, of: fn(&mut Self) -> &mut Attempts) -> Result<(), Superseded> {
         match failure {
             Failure::Passing(problem) => of(self).fail(now_ms, &problem),
+            Failure::Lacking => of(self).fail(now_ms, LACKING),
             Failure::NotHeld => {
                 self.survey_ms = 0;
                 of(self).fail(now_ms, "the storage does not keep what is written to it");
@@ -215,7 +227,12 @@ impl Uploader {
     }
 
     fn upload(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
-        let uploaded = self.log.next(work, mark, &mut self.done)?;
+        let since_ms = self.lacking_since_ms.unwrap_or(work.now.ms);
+        let may_skip = work.now.is_alone || work.now.ms >= since_ms + LACKING_WAIT_MS;
+        let uploaded = self.log.next(work, mark, &mut self.done, may_skip);
+        self.lacking_since_ms =
+            (may_skip && uploaded.is_err() || matches!(uploaded, Err(Failure::Lacking))).then_some(since_ms);
+        let uploaded = uploaded?;
         self.has_uploaded = true;
         if self.inventory.forget(&uploaded.removed) && self.done.proven.is_none() {
             self.survey_ms = 0;
@@ -341,7 +358,7 @@ impl Uploader {
             key_id: id_of(work.member.key.as_ref()),
             retention: Some(retention_of(work)),
             token,
-            token_count: mark.token_count,
+            token_count: if token == self.written.token { self.written.token_count } else { mark.token_count },
             index: self.done.index,
             covered_unix_s: covered_unix_s.max(self.done.unix_s),
             has_ended,
@@ -359,6 +376,7 @@ impl Uploader {
         }
         self.upload_rest(end, work, mark).map_err(|failure| match failure {
             Failure::Passing(problem) => problem,
+            Failure::Lacking => LACKING.to_owned(),
             Failure::NotHeld => "the backup is not in its place".to_owned(),
             Failure::Superseded => "another cluster writes to this backup".to_owned(),
         })
@@ -370,8 +388,12 @@ impl Uploader {
             return Ok(());
         }
 
-        // Only a member that has every change can vouch for the time.
-        self.done.covered_unix_s = if end == End::Member { self.written.covered_unix_s } else { work.now.unix_s };
+        // Only a member that has every change can vouch for the time. An order may have ended long before this member noticed.
+        self.done.covered_unix_s = match end {
+            End::Cluster => work.now.unix_s,
+            End::Order => self.turn_unix_s,
+            End::Member => self.written.covered_unix_s,
+        };
         self.write_manifest(work, mark, self.written.token, end == End::Order)
     }
 

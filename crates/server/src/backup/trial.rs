@@ -19,11 +19,25 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// A member that starts takes no part in a trial that is older, s.
 const AGE_S_MAX: i64 = 60;
 
+const REPLACED: &str = "another backup is being started at the same time";
+/// Another trial is over by then: members take part within a second.
+const REPLACED_PAUSE: Duration = Duration::from_secs(2);
+
 /// Each member's name, and its report unless it did not answer.
 pub(super) type Outcome = Vec<(String, Option<BackupReport>)>;
 
 /// Returns when all members that are connected have reported. The error is this member's.
 pub(super) async fn conduct(backup: &Backup, url: &str, folder: String) -> Result<Outcome, String> {
+    let outcome = attempt(backup, url, folder.clone()).await;
+    // A leader that follows its flag may begin a trial of its own at the same time.
+    if !outcome.as_ref().is_err_and(|error| error == REPLACED) {
+        return outcome;
+    }
+    tokio::time::sleep(REPLACED_PAUSE).await;
+    attempt(backup, url, folder).await
+}
+
+async fn attempt(backup: &Backup, url: &str, folder: String) -> Result<Outcome, String> {
     let (id, unix_s) = (rand::random::<u64>().max(1), unix_s(&backup.backend));
     let trial = BackupTrial { id, url: url.to_owned(), folder, unix_s, reports: Vec::new() };
     in_place(&trial, trial::begin).await?;
@@ -42,7 +56,7 @@ async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String
     let deadline = Instant::now() + ANSWER_WAIT;
     loop {
         let newest = backend.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
-        let reports = newest.ok_or("another backup is being started at the same time")?.reports;
+        let reports = newest.ok_or(REPLACED)?.reports;
         let report_of = |member: &Member| reports.iter().find(|report| report.member == member.id).cloned();
         let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
 

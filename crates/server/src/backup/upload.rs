@@ -142,6 +142,7 @@ fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
         ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
         unix_s: unix_s(&backup.backend),
         rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
+        is_alone: members.len() == 1,
         is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),
     }
 }

@@ -118,7 +118,7 @@ impl World {
             )
         });
 
-        let now = Now { ms, unix_s, rank: member as u64, is_uploader_gone: false };
+        let now = Now { ms, unix_s, rank: member as u64, ..Now::default() };
         let proposal = shipper.turn(now, &view, &depot).proposal;
         if shipper.wants_copy(now) {
             let press = &mut Press { key: None, random: StdRng::seed_from_u64(seed) };
