@@ -162,7 +162,7 @@ pub struct Counts {
     pub records_repaired: u64,
     /// Moments that were restored from the backup.
     pub restores: u64,
-    /// Parts of history that no backup has.
+    /// Parts of history that no backup has, although nobody removed an object.
     pub backup_gaps: u64,
     /// How long the slowest member took to serve after the faults, us.
     pub recovery_us: u64,

@@ -256,16 +256,13 @@ fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
 #[test]
 fn an_uploader_with_a_gap_in_its_log_gives_way_to_a_member_without() {
     let (mut scene, mut random) = running(1, false);
-    let down = MemoryDepot::default();
-    down.fail(Fault::Refused);
-    scene.machines.iter_mut().for_each(|machine| machine.depot = down.clone());
+    scene.depot.fail(Fault::Refused);
     (0..150).for_each(|_| scene.change(&mut random));
     scene.pass(5, &mut random);
     scene.machines[0].tidy(0);
     scene.machines[0].shipper = None;
 
-    let depot = scene.depot.clone();
-    scene.machines.iter_mut().for_each(|machine| machine.depot = depot.clone());
+    scene.depot.fail(Fault::None);
     scene.pass(60, &mut random);
     assert_eq!((scene.mark().member, scene.run().stretches().len(), scene.health()), (2, 1, Default::default()));
 }

@@ -142,7 +142,9 @@ impl World {
         let runs = survey(&self.backups.depot).expect("it lists");
         let Some(run) = runs.last() else { return Ok(()) };
         let stretches = run.sound().stretches();
-        self.counts.backup_gaps += stretches.len().saturating_sub(1) as u64;
+        if !self.backups.is_tampered_with {
+            self.counts.backup_gaps += stretches.len().saturating_sub(1) as u64;
+        }
 
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let marks = processes.filter_map(|process| process.reader.backup().state.mark);
