@@ -13,7 +13,7 @@ func Beside(t *testing.T, line ...string) *Log {
 	command := exec.Command(line[0], line[1:]...)
 	command.Stdout, command.Stderr = said, said
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	Must(t, command.Start())
+	Must(t, launch(command))
 	t.Cleanup(func() {
 		command.Process.Kill()
 		command.Wait()

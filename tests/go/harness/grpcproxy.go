@@ -14,7 +14,7 @@ func (s *Server) StartProxy() *Server {
 		"--listen-addr", proxy.Endpoint(), "--advertise-client-url", proxy.Endpoint())
 	command.Stdout, command.Stderr = proxy.log, proxy.log
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := command.Start(); err != nil {
+	if err := launch(command); err != nil {
 		s.t.Fatalf("the proxy does not start: %v", err)
 	}
 	proxy.command, proxy.exited = command, make(chan struct{})

@@ -158,7 +158,7 @@ func (s *Server) Start(cluster, state string) {
 	if s.Place != nil {
 		s.Place(func() { err = command.Start() })
 	} else {
-		err = command.Start()
+		err = launch(command)
 	}
 	if err != nil {
 		s.t.Fatalf("%s does not start: %v", s.binary, err)
