@@ -174,13 +174,16 @@ tests:
       - series: 'quorate_backup_problem{job="quorate-good",instance="a"}'
         values: 1 0x4
     promql_expr_test:
-      - expr: ALERTS{alertname=~"QuorateBackup.*", alertstate="firing"}
+      - expr: ALERTS{alertname="QuorateBackupUnsafe", alertstate="firing"}
         eval_time: 1m
         exp_samples:
           - labels: >-
               ALERTS{alertname="QuorateBackupUnsafe", alertstate="firing",
               severity="critical", job="quorate-bad"}
             value: 1
+      - expr: ALERTS{alertname="QuorateBackupWarning", alertstate="firing"}
+        eval_time: 1m
+        exp_samples:
           - labels: >-
               ALERTS{alertname="QuorateBackupWarning", alertstate="firing",
               severity="warning", job="quorate-bad"}
