@@ -440,8 +440,8 @@ func TestRecoveryOfOneMember(t *testing.T) {
 	}
 }
 
-// A member that is restored while the others go on is not of their cluster any more. It ends and says so, and so does one whose
-// others began anew without it.
+// A member that is restored while the others go on is not of their cluster any more. It takes nothing from them and says what to
+// do, and so does one whose others began anew without it. The others opened their links before their cluster had a seed.
 func TestAMemberRestoredAlone(t *testing.T) {
 	programs := Programs(t)
 	c := StartCluster(t, programs.Server, 3)
@@ -464,17 +464,27 @@ func TestAMemberRestoredAlone(t *testing.T) {
 		succeed(t, dir, programs.Utility, "snapshot", "restore", file, "--data-dir", s.DataDir, "--name", s.Name,
 			"--initial-cluster", list, "--initial-advertise-peer-urls", s.PeerURL, "--initial-cluster-token", "tests")
 	}
-	ends := func(s *Server) {
-		if code := s.AwaitExit(ReadyLimit); code != 1 || !strings.Contains(s.LogText(), "`quorate ctl member replace` does both") {
-			t.Errorf("%s ended with %d, without saying what to do", s.Name, code)
+	staysOut := func(s *Server) {
+		earlier := len(s.LogText())
+		c.Start(s)
+		Eventually(t, ReadyLimit, "the restored member refuses the others", func() error {
+			if !strings.Contains(s.LogText()[earlier:], "refused a member that started from other data") {
+				return fmt.Errorf("%s has not logged it", s.Name)
+			}
+			return nil
+		})
+		if status, err := s.Status(); err == nil {
+			t.Errorf("the restored member serves: %v", status)
+		}
+		if log := s.LogText()[earlier:]; strings.Contains(log, "elected leader") || !strings.Contains(log, "`quorate ctl member replace`") {
+			t.Errorf("%s followed the others, or did not say what to do", s.Name)
 		}
 	}
 	alone := c.Members[2]
 	alone.Kill()
 	put("later")
 	restore(alone)
-	c.Start(alone)
-	ends(alone)
+	staysOut(alone)
 	put("still")
 	for _, s := range c.Members {
 		s.Kill()
@@ -486,8 +496,8 @@ func TestAMemberRestoredAlone(t *testing.T) {
 		c.Start(s)
 	}
 	c.Members[0].AwaitReady()
-	c.Start(alone)
-	ends(alone)
+	c.Members[1].AwaitReady()
+	staysOut(alone)
 }
 
 // `utl check` calls a whole folder sound. It names the file of a flipped byte, whatever part that hits, and a missing file.

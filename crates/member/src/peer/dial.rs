@@ -13,6 +13,8 @@ use quorate_text::urls::Address;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -78,8 +80,8 @@ pub struct Route {
     pub to: u64,
     /// This process.
     pub process: u64,
-    /// The seed of this member's store.
-    pub seed: u64,
+    /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
+    pub seed: Arc<AtomicU64>,
     pub own_urls: OwnUrls,
 }
 
@@ -223,7 +225,7 @@ pub(super) async fn upgrade(
         route.own_urls.all.lock(),
         quorate_net::version::QUORATE,
         FeatureLevel::NEWEST.0,
-        route.seed,
+        route.seed.load(Relaxed),
     );
     let answer = async {
         stream.write_all(request.as_bytes()).await?;

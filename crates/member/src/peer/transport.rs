@@ -70,7 +70,7 @@ struct Inner {
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
     /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
-    seed: AtomicU64,
+    seed: Arc<AtomicU64>,
     /// Whether a member with restored or imported data was taken.
     has_met_data: AtomicBool,
     /// When it was last told that a sender of messages was refused.
@@ -97,7 +97,7 @@ pub struct Transport {
 impl Transport {
     pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
-        let seed = AtomicU64::new(config.reader.seed());
+        let seed = Arc::new(AtomicU64::new(config.reader.seed()));
         Self {
             inner: Arc::new(Inner {
                 config: Arc::new(config),
@@ -364,6 +364,7 @@ impl Transport {
         let config = &self.inner.config;
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
-        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed: self.seed(), own_urls }
+        let seed = self.inner.seed.clone();
+        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls }
     }
 }
