@@ -83,7 +83,7 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
     ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
-    ("quorate-fuzz", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
+    ("quorate-fuzz", &["quorate-text", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
     ("xtask", &[]),
