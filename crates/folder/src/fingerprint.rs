@@ -30,7 +30,7 @@ pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
         event.node.iter_mut().chain(&mut event.prev_node).for_each(|node| node.ttl_s = 0);
     }
 
-    hash_of(&[&content.encode_to_vec()]).max(quorate_store::seed::EMPTY + 1)
+    hash_of(&[&content.encode_to_vec()]).max(quorate_store::store::EMPTY_SEED + 1)
 }
 
 /// The first 8 bytes of the SHA-256 of the parts.

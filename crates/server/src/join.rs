@@ -12,7 +12,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::downgrade::MinorVersion;
 use quorate_store::feature_level::FeatureLevel;
-use quorate_store::seed::EMPTY;
+use quorate_store::store::EMPTY_SEED;
 use quorate_text::urls::{Address, parse as parse_url};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -229,7 +229,7 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let heard = heard.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
     let is_seeded =
-        header(SEED_HEADER).and_then(|seed| u64::from_str_radix(seed, 16).ok()).is_some_and(|seed| seed > EMPTY);
+        header(SEED_HEADER).and_then(|seed| u64::from_str_radix(seed, 16).ok()).is_some_and(|seed| seed > EMPTY_SEED);
     Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard, is_seeded })
 }
 

@@ -213,7 +213,7 @@ impl StoreReader {
         FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
-    /// The fingerprint of the data that a restore or an import gave the cluster. [`crate::seed::EMPTY`]: it began without
+    /// The fingerprint of the data that a restore or an import gave the cluster. `EMPTY_SEED`: it began without
     /// data. 0: this store does not know.
     pub fn seed(&self) -> u64 {
         self.core.state.read().seed

@@ -14,9 +14,6 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::Checkpoint;
 use std::sync::Arc;
 
-/// The seed of a cluster that began without data, from its first entry on. No fingerprint has this value.
-pub const EMPTY: u64 = 1;
-
 /// What errors name instead of a file.
 const HISTORY: &str = "history";
 

@@ -44,6 +44,9 @@ const COMMANDS_PER_TURN: usize = 64;
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
 
+/// The seed of a cluster that began without data, from its first entry on. No fingerprint has this value.
+pub const EMPTY_SEED: u64 = 1;
+
 /// Sizes that a member may choose for itself.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
@@ -381,7 +384,7 @@ impl Store {
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
             // Restored and imported stores begin at a later entry.
             if index == 1 && state.seed == 0 {
-                state.seed = crate::seed::EMPTY;
+                state.seed = EMPTY_SEED;
             }
             state.revision
         };

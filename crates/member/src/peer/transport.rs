@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};
 use quorate_store::reader::StoreReader;
-use quorate_store::seed::EMPTY;
+use quorate_store::store::EMPTY_SEED;
 use quorate_text::{
     duration_text,
     urls::{Address, parse as parse_url},
@@ -129,7 +129,7 @@ impl Transport {
     /// Whether a member with this seed may be taken. One that joined empty has none until its first snapshot, and earlier releases
     /// name none.
     pub(super) fn takes_seed(&self, seed: u64) -> bool {
-        self.inner.has_met_data.fetch_or(seed > EMPTY, Relaxed);
+        self.inner.has_met_data.fetch_or(seed > EMPTY_SEED, Relaxed);
         // The store's own seed may be newer than the one that was checked.
         let own = self.config().reader.seed();
         seed == own || seed == 0 || own == 0
@@ -153,7 +153,7 @@ impl Transport {
 
         // A snapshot or the first entry brings a seed. The members that this one took without a seed must pass the check again.
         let seed = config.reader.seed();
-        let may_differ = seed != EMPTY || self.inner.has_met_data.load(Relaxed);
+        let may_differ = seed != EMPTY_SEED || self.inner.has_met_data.load(Relaxed);
         if self.inner.seed.swap(seed, Relaxed) != seed && may_differ {
             peers.by_id.clear();
             peers.remotes.clear();
