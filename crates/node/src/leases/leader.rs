@@ -38,7 +38,7 @@ pub(crate) struct LeaseLeader {
     streams: BTreeMap<u64, Stream>,
     /// Requests that were not looked at.
     arrived: Vec<(Asker, LeaseRequest)>,
-    /// Requests that wait for the store.
+    /// Requests that wait for the store. They have a bound of their own, so that they cannot keep other leases' requests out.
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies by rising sequence number, until a quorum has that.
     unconfirmed: VecDeque<(u64, Asker, LeaseReply)>,
@@ -127,7 +127,7 @@ impl LeaseLeader {
 
     /// Queues requests up to a bound. Their senders repeat the others.
     pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
-        let room = max.saturating_sub(self.arrived.len() + self.blocked.len() + self.unconfirmed.len());
+        let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
         self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
     }
 
@@ -158,8 +158,8 @@ impl LeaseLeader {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }
 
-    /// Serves the requests that can be served. `commit`: no member has applied more than this.
-    pub(crate) fn serve(&mut self, now_ms: u64, commit: u64, clocks: &mut LeaseClocks) {
+    /// Serves the requests that can be served, and keeps up to `max` of the others. `commit`: no member has applied more than this.
+    pub(crate) fn serve(&mut self, now_ms: u64, commit: u64, max: usize, clocks: &mut LeaseClocks) {
         if !self.is_serving() {
             return;
         }
@@ -169,7 +169,9 @@ impl LeaseLeader {
             // Another member may have told a client of a committed change already. An uncommitted change comes after this.
             let is_changed = self.changing.range((id, 0)..=(id, commit)).next().is_some();
             if is_changed || (renews && self.expiring.contains(&id)) {
-                self.blocked.push((asker, request));
+                if self.blocked.len() < max {
+                    self.blocked.push((asker, request));
+                }
                 continue;
             }
 

@@ -160,7 +160,7 @@ impl Node {
 
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
-        leader.serve(now_ms, self.consensus.commit(), clocks);
+        leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
         let messages = leader.messages(now_ms, self.ticks, std::mem::take(is_tick), clocks);
         let confirmed = leader.take_confirmed(is_quorum_with(&self.consensus, self.config.id));
 

@@ -220,6 +220,23 @@ fn a_lease_whose_expiry_is_proposed_is_not_renewed() {
     assert_eq!(cluster.member(1).lease_replies[&ticket], None);
 }
 
+/// The late renewals are repeated for as long as their callers wait, which is several times the leader's bound.
+#[test]
+fn late_renewals_in_a_stall_keep_no_other_lease_from_being_renewed() {
+    let mut cluster = with_leases(&[1, 2, 3]);
+    cluster.input(1, Input::Propose(vec![grant(100, 50, 60)]));
+    cluster.settle();
+    ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
+
+    let late = (1..=600).map(|ticket| LeaseRequest { ticket, id: 1, renews: true });
+    cluster.input(2, Input::AskLeases(late.collect()));
+    ticks_without(&mut cluster, 20, &[1, 2, 3], Part::Disk);
+
+    let ticket = send(&mut cluster, 3, 50, true);
+    settle_without(&mut cluster, &[1, 2, 3], Part::Disk);
+    assert_eq!(cluster.member(3).lease_replies.get(&ticket), Some(&Some(60_000)));
+}
+
 /// Members 1, 2 and 3 have the renewal. After two removals, 4 and 5 would be a quorum without them.
 #[test]
 fn voters_change_only_while_their_quorum_has_every_renewal() {
