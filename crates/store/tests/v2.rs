@@ -313,6 +313,31 @@ fn slow_and_many_watchers_are_bounded() {
     assert_eq!((taken, slow.take()), (quorate_store::v2::STREAM_EVENTS_MAX, Taken::End));
 }
 
+/// Each watcher stays below its own bound, and together they would hold everything that is written.
+#[test]
+fn watchers_that_take_nothing_share_a_bound() {
+    let mut machine = Machine::new();
+    let reader = machine.store().reader();
+    let watch = |key: &str| {
+        let spec = WatchSpec { path: path_of(key), recursive: false, stream: true, since: 0 };
+        reader.v2_watch(&spec, Box::new(|| {})).unwrap()
+    };
+    let value = "x".repeat(1 << 20);
+    let per_sweep = quorate_store::v2::SWEEP_BYTES / value.len();
+    let (idle, reading) = (watch("/idle"), watch("/0"));
+
+    let mut unread = Vec::new();
+    for number in 0..3 * per_sweep {
+        unread.push(watch(&format!("/{number}")));
+        machine.run(&format!("put /{number} value={value}"));
+        assert_eq!(matches!(reading.take(), Taken::Event(_)), number == 0);
+    }
+
+    let kept: Vec<bool> = unread.iter().map(|watcher| watcher.take() != Taken::End).collect();
+    assert!(kept[..per_sweep].iter().all(|kept| !kept) && kept[2 * per_sweep..].iter().all(|kept| *kept), "{kept:?}");
+    assert_eq!((idle.take(), reading.take()), (Taken::Nothing, Taken::Nothing));
+}
+
 /// A path of 30,000 names once ended every member that showed or dropped it: the stack was too small.
 #[test]
 fn a_key_has_a_bounded_number_of_names() {

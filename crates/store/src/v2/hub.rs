@@ -2,6 +2,7 @@
 //!
 //! Invariant: a watcher gets each event that concerns it once, in order, from the index it asked for on; one that cannot
 //! take its events in time is ended, so that it costs no more than [`STREAM_EVENTS_MAX`] events or [`STREAM_BYTES_MAX`].
+//! All watchers together keep only the history and the events of two sweeps ([`SWEEP_BYTES`]).
 
 use super::SECURITY;
 use super::event::Event;
@@ -21,6 +22,8 @@ pub const WATCHERS_MAX: usize = 65_536;
 pub const STREAM_EVENTS_MAX: usize = 100;
 /// Bytes of events that wait for a slow stream, unless it is a single event.
 pub const STREAM_BYTES_MAX: usize = 1 << 20;
+/// The bytes of events between two sweeps. A sweep ends the watchers that have left an event untaken since the sweep before.
+pub const SWEEP_BYTES: usize = 32 << 20;
 
 /// What somebody waits for.
 #[derive(Clone, Debug)]
@@ -42,6 +45,8 @@ struct Slot {
     recursive: bool,
     stream: bool,
     since: u64,
+    /// The tree's index when the watcher began.
+    began: u64,
     waiting: Mutex<Waiting>,
     wake: Wake,
 }
@@ -60,8 +65,13 @@ type Slots = BTreeMap<u64, Arc<Slot>>;
 #[derive(Default)]
 struct Registered {
     by_path: BTreeMap<Box<[u8]>, Slots>,
+    /// Every watcher until it is dropped, since one that has ended may still hold events.
+    all: Slots,
     count: usize,
     next_id: u64,
+    /// The index of the last sweep, and the bytes of events since then.
+    swept_index: u64,
+    unswept_bytes: usize,
 }
 
 #[derive(Default)]
@@ -121,6 +131,9 @@ impl Slot {
     /// Puts an event in; whether the watcher stays.
     fn put(&self, event: &Arc<Event>) -> bool {
         let mut waiting = self.waiting.lock();
+        if waiting.is_ended {
+            return false;
+        }
         if event.index() < self.since || event.index() <= waiting.index {
             return true;
         }
@@ -139,10 +152,27 @@ impl Slot {
         (self.wake)();
         stays
     }
+
+    /// Ends the watcher and drops its events, if the oldest has waited since before `index`.
+    fn end_if_behind(&self, index: u64) {
+        let mut waiting = self.waiting.lock();
+        if waiting.events.front().is_some_and(|oldest| oldest.index().max(self.began) < index) {
+            (waiting.events, waiting.bytes, waiting.is_ended) = (VecDeque::new(), 0, true);
+        }
+    }
 }
 
 impl Registered {
+    fn sweep_if_due(&mut self, event: &Event) {
+        self.unswept_bytes += event.bytes();
+        if self.unswept_bytes >= SWEEP_BYTES {
+            self.all.values().for_each(|slot| slot.end_if_behind(self.swept_index));
+            (self.swept_index, self.unswept_bytes) = (event.index(), 0);
+        }
+    }
+
     fn remove(&mut self, path: &[u8], id: u64) {
+        self.all.remove(&id);
         if let Some(slots) = self.by_path.get_mut(path)
             && slots.remove(&id).is_some()
         {
@@ -193,7 +223,7 @@ impl Hub {
         waiting.is_ended = !spec.stream && !waiting.events.is_empty();
         let is_over = waiting.is_ended;
         let (recursive, stream) = (spec.recursive, spec.stream);
-        let slot = Arc::new(Slot { recursive, stream, since, waiting: Mutex::new(waiting), wake });
+        let slot = Arc::new(Slot { recursive, stream, since, began: index, waiting: Mutex::new(waiting), wake });
         let path: Box<[u8]> = path.into();
         let mut registered = self.0.registered.lock();
         registered.next_id += 1;
@@ -205,6 +235,7 @@ impl Hub {
             registered.count += 1;
             registered.by_path.entry(path.clone()).or_default().insert(id, slot.clone());
         }
+        registered.all.insert(id, slot.clone());
         drop(registered);
         Ok(Watcher { hub: self.clone(), path, id, slot, index })
     }
@@ -216,6 +247,7 @@ impl Hub {
             self.0.accounts_index.store(event.index(), Ordering::Release);
         }
         let mut registered = self.0.registered.lock();
+        registered.sweep_if_due(event);
         if registered.count == 0 {
             return;
         }
