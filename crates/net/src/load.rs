@@ -240,7 +240,7 @@ impl Opened {
     /// Bytes of a request, which are counted until the last part of them is dropped; `None` if there is no room.
     pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
         if bytes.len() <= SMALL_REQUEST_BYTES {
-            return Some(Bytes::copy_from_slice(&bytes));
+            return Some(copy_small(&bytes));
         }
         let _held = Some(self.hold_request(bytes.len())?);
         let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
@@ -352,6 +352,35 @@ impl Drop for Held {
         if self.amount > 0 {
             self.connection.0.give_back(self.what, self.amount);
         }
+    }
+}
+
+/// A copy that takes one allocation, however often it is split. A plain copy takes a second one when it is first shared.
+fn copy_small(bytes: &[u8]) -> Bytes {
+    match bytes.len() {
+        ..=64 => Inline::<64>::copy(bytes),
+        65..=384 => Inline::<384>::copy(bytes),
+        _ => Bytes::copy_from_slice(bytes),
+    }
+}
+
+/// Up to `N` bytes beside their reference count.
+struct Inline<const N: usize> {
+    length: usize,
+    bytes: [u8; N],
+}
+
+impl<const N: usize> Inline<N> {
+    fn copy(source: &[u8]) -> Bytes {
+        let mut inline = Self { length: source.len(), bytes: [0; N] };
+        inline.bytes[..source.len()].copy_from_slice(source);
+        Bytes::from_owner(inline)
+    }
+}
+
+impl<const N: usize> AsRef<[u8]> for Inline<N> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes[..self.length]
     }
 }
 

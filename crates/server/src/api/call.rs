@@ -4,7 +4,7 @@ use super::dispatch::{self, admit};
 use super::{kv, lease, watch};
 use crate::request::{Gate, Origin, Record, Reply, Request, Stopping};
 use bytes::Bytes;
-use http::header::HeaderMap;
+use http::header::{HeaderMap, HeaderName};
 use http_body::Body;
 use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, INVALID_CLIENT_API_VERSION};
 use quorate_net::grpc::head::CallHead;
@@ -19,7 +19,7 @@ const CALL_TIMEOUT_MIN: Duration = Duration::from_micros(1);
 /// Longer waits than this are not told from it.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// `client-api-version`, which etcd's Go client tells.
-const CLIENT_API_VERSION: &str = "client-api-version";
+static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// A call whose head was read.
 pub(crate) enum Opened<B> {
@@ -61,7 +61,7 @@ where
 }
 
 fn read_head(gate: &Gate, method: Method, metadata: &HeaderMap) -> Result<CallHead, Status> {
-    let version = metadata.get(CLIENT_API_VERSION).map(|value| str::from_utf8(value.as_bytes())).transpose();
+    let version = metadata.get(&CLIENT_API_VERSION).map(|value| str::from_utf8(value.as_bytes())).transpose();
     let version = version.map_err(|_| INVALID_CLIENT_API_VERSION)?;
     gate.metrics.client_versions.count(version, method.kind() != Kind::Unary);
 

@@ -1,14 +1,14 @@
 //! What a call brings along to tell who calls: a token in its metadata, a certificate on its connection.
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use std::fmt;
 use std::sync::Arc;
 
 /// Where etcd's clients put the token.
-const TOKEN: &str = "token";
+static TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// Where HTTP clients put it.
-const AUTHORIZATION: &str = "authorization";
+static AUTHORIZATION: HeaderName = HeaderName::from_static("authorization");
 
 /// Present on what the JSON gateway passes on.
 const GATEWAY: &str = "grpcgateway-accept";
@@ -36,7 +36,7 @@ impl Credentials {
     /// nothing.
     pub(crate) fn read(headers: &HeaderMap, common_name: Option<&Arc<str>>) -> Option<Box<Self>> {
         // A header is a part of the connection's buffer, which a long call must not keep alive.
-        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION)).map(|token| token.as_bytes().into());
+        let token = headers.get(&TOKEN).or_else(|| headers.get(&AUTHORIZATION)).map(|token| token.as_bytes().into());
         let certified = common_name.filter(|_| !headers.contains_key(GATEWAY));
         if token.is_none() && certified.is_none() {
             return None;
