@@ -2,6 +2,7 @@
 //!
 //! Knows nothing of what is served.
 
+mod authority;
 mod busy;
 mod frames;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod guard;
 mod half_close;
 mod head;
 mod http1;
+mod huffman;
 mod lasting;
 mod sent;
 mod stop;

@@ -11,7 +11,7 @@ use quorate_text::urls::Address;
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -124,9 +124,13 @@ pub fn claim_all(
         }
     }
     let claim = |(address, security): (&Address, Security)| {
+        // An IPv6 address of its own on that port leaves only IPv4 to `0.0.0.0`.
+        let has_ipv6_twin = addresses.iter().any(|other| other.port == address.port && other.host.contains(':'));
         let place = match address.is_unix() {
             true => ClaimedPlace::Unix(PathBuf::from(&address.host)),
-            false => ClaimedPlace::Tcp(claim_tcp(address, reuse_port).with_context(|| cannot_listen(address))?),
+            false => ClaimedPlace::Tcp(
+                claim_tcp(address, reuse_port, !has_ipv6_twin).with_context(|| cannot_listen(address))?,
+            ),
         };
         Ok(Claim { address: address.clone(), place, security })
     };
@@ -167,18 +171,31 @@ impl Claim {
     }
 }
 
-fn claim_tcp(address: &Address, reuse_port: ReusePort) -> anyhow::Result<TcpSocket> {
+/// Listens on one address, as a member would.
+pub fn listen_tcp(host: &str, port: u16) -> anyhow::Result<tokio::net::TcpListener> {
+    let address = Address { scheme: "http".to_owned(), host: host.to_owned(), port };
+    Ok(claim_tcp(&address, ReusePort::No, true)?.listen(LISTEN_BACKLOG)?)
+}
+
+fn claim_tcp(address: &Address, reuse_port: ReusePort, may_take_ipv6: bool) -> anyhow::Result<TcpSocket> {
     let host = if address.host.is_empty() { "::" } else { address.host.as_str() };
     let mut candidates: Vec<SocketAddr> = (host, address.port).to_socket_addrs()?.collect();
     // Like Go: a name is bound at its IPv4 address if it has one.
     candidates.sort_by_key(SocketAddr::is_ipv6);
-    if address.host.is_empty() {
-        candidates.push(SocketAddr::from(([0, 0, 0, 0], address.port)));
+
+    // Like Go: either wildcard takes both families, or IPv4 alone on a machine without IPv6.
+    let named = candidates.first().copied().filter(|first| first.ip().is_unspecified());
+    if named.is_some_and(|wildcard| may_take_ipv6 || wildcard.is_ipv6()) {
+        candidates = vec![(Ipv6Addr::UNSPECIFIED, address.port).into(), (Ipv4Addr::UNSPECIFIED, address.port).into()];
     }
+
     let mut result = Err(anyhow::anyhow!("no address"));
     for candidate in candidates {
         let bind = || {
             let socket = if candidate.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+            if candidate.ip() == Ipv6Addr::UNSPECIFIED {
+                SockRef::from(&socket).set_only_v6(false)?;
+            }
             socket.set_reuseaddr(true)?;
             socket.set_reuseport(reuse_port == ReusePort::Yes)?;
             // Of every connection that comes through it: else a client whose machine is gone would watch for ever.
@@ -199,7 +216,7 @@ fn claim_tcp(address: &Address, reuse_port: ReusePort) -> anyhow::Result<TcpSock
             Err(error) => {
                 let goes_on = !is_used(&error);
                 // In Go's words, which scripts look for.
-                result = Err(error).with_context(|| format!("listen tcp {candidate}: bind"));
+                result = Err(error).with_context(|| format!("listen tcp {}: bind", named.unwrap_or(candidate)));
                 // Nor is a name that has two addresses served at the other one, where its clients do not look.
                 if !goes_on {
                     break;

@@ -93,7 +93,9 @@ impl ListeningSocket {
         match self {
             Self::Tcp(listener) => {
                 let (stream, remote) = listener.accept().await?;
-                Ok((Socket::Tcp(stream), Remote::Ip(remote)))
+                // A socket for both families gives an IPv4 client an IPv6 address.
+                let plain = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+                Ok((Socket::Tcp(stream), Remote::Ip(if plain.is_ipv4() { plain } else { remote })))
             }
             Self::Unix(file) => {
                 let (stream, _) = file.listener.accept().await?;

@@ -1,7 +1,7 @@
 //! Between a client's socket and the HTTP/2 library: what the library does not judge, and what it judges too hard.
 //!
 //! - A client that pings more often than it may is told GOAWAY, as by gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
-//! - A URL in place of an authority, which etcd's old clients send, is mended before the library refuses it.
+//! - An invalid authority is replaced before the library refuses it ([`super::authority`]).
 //! - Small messages that come one behind the other on a stream are joined into one frame, and the connection's reader gives
 //!   way to theirs now and then: for the library, tens of thousands of small frames that wait are an attack.
 //!
@@ -9,11 +9,10 @@
 //! complete. At most one frame of the size that the library accepts is held.
 
 use super::PREFACE;
-use super::frames::{
-    ACK, DATA, END_STREAM, Follower, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM, mend_authority,
-};
+use super::authority::Authorities;
+use super::frames::{ACK, DATA, END_STREAM, Follower, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
 use bytes::{Buf, BytesMut};
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
@@ -74,6 +73,7 @@ struct Inbound {
     /// Bytes of the current frame that need no look.
     skip: usize,
     pings: PingPolicy,
+    authorities: Authorities,
     /// Small frames given on since the last turn of others.
     small_frames: usize,
     /// Heads of calls given on since then.
@@ -94,14 +94,14 @@ struct PingPolicy {
     strikes: u32,
     /// Whether data or headers were sent since the last ping: then the next is the client's good right.
     sent: bool,
-    /// Streams that are open. Bounded by the library, which refuses more than `--max-concurrent-streams`.
-    streams: BTreeSet<u32>,
+    /// Streams that are open, ascending. Bounded by the library, which refuses more than `--max-concurrent-streams`.
+    streams: VecDeque<u32>,
     last_stream: u32,
 }
 
 impl PingPolicy {
     fn new(interval_min: Duration) -> Self {
-        Self { interval_min, last_ping: None, strikes: 0, sent: false, streams: BTreeSet::new(), last_stream: 0 }
+        Self { interval_min, last_ping: None, strikes: 0, sent: false, streams: VecDeque::new(), last_stream: 0 }
     }
 
     /// Whether the client may go on after a ping at `now`.
@@ -123,12 +123,19 @@ impl PingPolicy {
         match head.kind {
             HEADERS if head.stream > self.last_stream => {
                 self.last_stream = head.stream;
-                self.streams.insert(head.stream);
+                self.streams.push_back(head.stream);
             }
-            RST_STREAM => {
-                self.streams.remove(&head.stream);
-            }
+            RST_STREAM => self.close(head.stream),
             _ => {}
+        }
+    }
+
+    /// Most streams end in the order in which they began.
+    fn close(&mut self, stream: u32) {
+        if self.streams.front() == Some(&stream) {
+            self.streams.pop_front();
+        } else if let Ok(position) = self.streams.binary_search(&stream) {
+            self.streams.remove(position);
         }
     }
 
@@ -136,17 +143,17 @@ impl PingPolicy {
         if matches!(head.kind, DATA | HEADERS) {
             self.sent = true;
             if head.has(END_STREAM) {
-                self.streams.remove(&head.stream);
+                self.close(head.stream);
             }
         } else if head.kind == RST_STREAM {
-            self.streams.remove(&head.stream);
+            self.close(head.stream);
         }
     }
 }
 
 impl Inbound {
     fn new(pings: PingPolicy) -> Self {
-        Self { skip: PREFACE.len(), pings, small_frames: 0, calls: 0 }
+        Self { skip: PREFACE.len(), pings, authorities: Authorities::default(), small_frames: 0, calls: 0 }
     }
 
     /// Looks at bytes, mends and joins what needs it. `None`: the client pings too much.
@@ -169,14 +176,19 @@ impl Inbound {
             };
             let content = from + HEAD_BYTES;
             let whole = content + head.length;
-            if head.kind == HEADERS && head.length <= FRAME_BYTES_MAX {
-                let Some(content) = bytes.get_mut(content..whole) else {
-                    return Some(looked);
-                };
-                mend_authority(head, content);
+            let is_block = head.kind == HEADERS && head.length <= FRAME_BYTES_MAX;
+            if is_block && whole > bytes.len() {
+                return Some(looked);
             }
             self.pings.received(head);
             self.calls += usize::from(head.kind == HEADERS);
+            if is_block {
+                let length = self.authorities.mend(head, &mut bytes[content..whole]);
+                set_length(&mut bytes[from..], length);
+                shift(bytes, &mut from, &mut to, HEAD_BYTES + length);
+                (from, open) = (whole, None);
+                continue;
+            }
             if head.kind == PING && !head.has(ACK) && !self.pings.allows(Instant::now()) {
                 return None;
             }
@@ -193,7 +205,7 @@ impl Inbound {
                 && before.length + head.length <= FRAME_BYTES_MAX
             {
                 before.length += head.length;
-                bytes[*at..*at + 3].copy_from_slice(&(before.length as u32).to_be_bytes()[1..]);
+                set_length(&mut bytes[*at..], before.length);
                 from = content;
                 shift(bytes, &mut from, &mut to, head.length);
                 continue;
@@ -205,6 +217,10 @@ impl Inbound {
             self.skip = head.length;
         }
     }
+}
+
+fn set_length(frame: &mut [u8], length: usize) {
+    frame[..3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
 }
 
 /// Moves bytes to where they go, if that is elsewhere.

@@ -108,7 +108,7 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         false => found.into_iter().map(|found| found.record).collect(),
         true => flags.texts("endpoints").iter().map(|text| parse_endpoint(text)).collect::<Result<Vec<_>, _>>()?,
     };
-    let (host, _) = host_and_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
+    let (host, port) = host_and_port(listen).ok_or_else(|| format!("failed to validate listen address: {listen}"))?;
     let places = listen.to_socket_addrs().map_err(|_| format!("failed to resolve listen host: {host}"))?;
     let places: Vec<_> = places.collect();
     for Srv { target, port, .. } in &records {
@@ -128,8 +128,8 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         delay => delay,
     };
     pass_over_signals().map_err(|error| error.to_string())?;
-    let listener = tokio::net::TcpListener::bind(listen).await;
-    let listener = listener.map_err(|error| format!("listen tcp {listen}: {error}"))?;
+    let listener =
+        quorate_net::listen::listen_tcp(host, port).map_err(|error| quorate_member::shutdown::reason(&error))?;
     Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;
     Ok(())
 }
