@@ -138,7 +138,7 @@ impl TlsAcceptor {
         let own = Reloading::new(vec![certificate, key], move || read_own(&owned))?;
         // It is not shown to anybody here, but etcd refuses a wrong one all the same.
         if let Some((certificate, key)) = settings.client_files()? {
-            files::key_pair(&certificate, &key, &suites::provider(settings))?;
+            files::key_pair(&certificate, &key)?;
         }
 
         let owned = settings.clone();
@@ -226,7 +226,7 @@ impl TlsAcceptor {
 
 fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
     let (certificate, key) = settings.server_files()?;
-    let own = files::key_pair(&certificate, &key, &suites::provider(settings))?;
+    let own = files::key_pair(&certificate, &key)?;
     let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();
     if !names.is_valid_at(SystemTime::now()) {
         tracing::warn!(

@@ -68,27 +68,31 @@ impl CertificateNames {
 
     /// Whether it is valid for a host name or an address, by Go's rules; its words if not.
     pub fn verify_hostname(&self, host: &str) -> Result<(), String> {
-        let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-        if let Ok(address) = bare.parse::<IpAddr>() {
-            let address = address.to_canonical();
-            if self.ip_addresses.contains(&address) {
-                return Ok(());
-            }
-            if self.ip_addresses.is_empty() {
-                return Err(format!(
-                    "x509: cannot validate certificate for {host} because it doesn't contain any IP SANs"
-                ));
-            }
-            let valid: Vec<String> = self.ip_addresses.iter().map(IpAddr::to_string).collect();
-            return Err(format!("x509: certificate is valid for {}, not {host}", valid.join(", ")));
+        self.check_host(host).map_err(|valid| name_text(host, &valid))
+    }
+
+    /// The same. The error has the names of the host's kind for which it is valid.
+    pub(super) fn check_host(&self, host: &str) -> Result<(), Vec<String>> {
+        match address_in(host) {
+            Some(address) if self.ip_addresses.contains(&address) => Ok(()),
+            Some(_) => Err(self.ip_addresses.iter().map(IpAddr::to_string).collect()),
+            None if self.dns_names.iter().any(|pattern| matches(pattern, host)) => Ok(()),
+            None => Err(self.dns_names.clone()),
         }
-        if self.dns_names.iter().any(|pattern| matches(pattern, host)) {
-            return Ok(());
-        }
-        if self.dns_names.is_empty() {
-            return Err(format!("x509: certificate is not valid for any names, but wanted to match {host}"));
-        }
-        Err(format!("x509: certificate is valid for {}, not {host}", self.dns_names.join(", ")))
+    }
+}
+
+fn address_in(host: &str) -> Option<IpAddr> {
+    let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    bare.parse().ok().map(|address: IpAddr| address.to_canonical())
+}
+
+/// Go's words for a certificate that is valid for other names than a host's.
+pub(super) fn name_text(host: &str, valid: &[String]) -> String {
+    match (valid, address_in(host)) {
+        ([], Some(_)) => format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs"),
+        ([], None) => format!("x509: certificate is not valid for any names, but wanted to match {host}"),
+        _ => format!("x509: certificate is valid for {}, not {host}", valid.join(", ")),
     }
 }
 
@@ -102,6 +106,10 @@ fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// `*` stands for a whole first label; case does not count.
 fn matches(pattern: &str, host: &str) -> bool {
+    if host.ends_with('.') && host.len() > 1 && pattern.eq_ignore_ascii_case(host) {
+        return true;
+    }
+
     let host = host.strip_suffix('.').unwrap_or(host);
     if host.is_empty() || pattern.is_empty() {
         return false;
@@ -128,6 +136,8 @@ mod tests {
         for (pattern, host, expected) in [
             ("example.com", "EXAMPLE.com", true),
             ("example.com", "example.com.", true),
+            ("example.com.", "example.com.", true),
+            ("*.etcd", "e1.etcd", true),
             ("*.example.com", "a.example.com", true),
             ("*.example.com", "a.b.example.com", false),
             ("*.example.com", "example.com", false),

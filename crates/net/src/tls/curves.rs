@@ -1,21 +1,20 @@
 //! ECDSA that `ring` lacks, from the RustCrypto crates: keys on P-521, which etcd's `--auto-tls` makes, and SHA-512.
 
 use p521::ecdsa::signature::{Signer as _, hazmat::PrehashVerifier};
-use p521::pkcs8::DecodePrivateKey;
 use ring::digest::{Algorithm, SHA256, SHA384, SHA512, SHA512_OUTPUT_LEN, digest};
-use rustls::crypto::ring::{default_provider, sign::any_supported_type};
-use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms};
+use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::alg_id::{ECDSA_P256, ECDSA_P384, ECDSA_P521, ECDSA_SHA256, ECDSA_SHA384, ECDSA_SHA512};
 use rustls::pki_types::{
-    AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
+    AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
 };
 use rustls::sign::{Signer, SigningKey, public_key_to_spki};
 use rustls::{Error, SignatureAlgorithm, SignatureScheme};
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 /// The algorithms of `ring` and those of this file.
 pub(super) fn provider() -> CryptoProvider {
-    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, key_provider: &Keys, ..default_provider() }
+    CryptoProvider { signature_verification_algorithms: *ALGORITHMS, ..default_provider() }
 }
 
 /// TLS 1.3 takes the first algorithm of a scheme. In TLS 1.2 a scheme names only the hash, so a peer may use any curve with it.
@@ -74,23 +73,8 @@ impl SignatureVerificationAlgorithm for Ecdsa {
     }
 }
 
-#[derive(Debug)]
-struct Keys;
-
-impl KeyProvider for Keys {
-    fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        any_supported_type(&key).or_else(|refusal| {
-            let secret = match &key {
-                PrivateKeyDer::Sec1(_) => p521::SecretKey::from_sec1_der(key.secret_der()).ok(),
-                _ => p521::SecretKey::from_pkcs8_der(key.secret_der()).ok(),
-            };
-            Ok(Arc::new(P521Key(secret.ok_or(refusal)?.into())))
-        })
-    }
-}
-
 #[derive(Clone, Debug)]
-struct P521Key(p521::ecdsa::SigningKey);
+pub(super) struct P521Key(pub(super) p521::ecdsa::SigningKey);
 
 impl SigningKey for P521Key {
     fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {

@@ -94,7 +94,7 @@ fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Sources<ClientConf
 }
 
 fn read_own(settings: &TlsSettings) -> Result<Own, TlsError> {
-    settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key, &suites::provider(settings))).transpose()
+    settings.client_files()?.map(|(chain, key)| files::key_pair(&chain, &key)).transpose()
 }
 
 fn verifies(settings: &TlsSettings) -> bool {

@@ -1,7 +1,7 @@
 //! Handshakes that failed, in Go's words, since operators search their logs for those; and not more lines than a log
 //! bears.
 
-use super::certificate::CertificateNames;
+use super::certificate::{CertificateNames, name_text};
 use crate::socket::Remote;
 use parking_lot::Mutex;
 use quorate_text::{alert_text, io_text};
@@ -77,10 +77,7 @@ fn certificate_text(error: &CertificateError) -> String {
     let reason = match error {
         // The only check of names while a client's certificate is judged is that of the allowed ones.
         CertificateError::NotValidForName => return "client certificate authentication failed".to_owned(),
-        CertificateError::NotValidForNameContext { expected, presented } => {
-            let known: Vec<&str> = presented.iter().map(|name| bare_name(name)).collect();
-            format!("x509: certificate is valid for {}, not {}", known.join(", "), expected.to_str())
-        }
+        CertificateError::NotValidForNameContext { expected, presented } => name_text(&expected.to_str(), presented),
         CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".to_owned(),
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }
@@ -89,19 +86,10 @@ fn certificate_text(error: &CertificateError) -> String {
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
             "x509: certificate specifies an incompatible key usage".to_owned()
         }
-        // A self-signed certificate of `openssl req -x509` that is not trusted.
-        CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => {
-            return certificate_text(&CertificateError::UnknownIssuer);
-        }
+        CertificateError::Other(reason) => format!("x509: {reason}"),
         other => format!("x509: {other}"),
     };
     format!("tls: failed to verify certificate: {reason}")
-}
-
-/// `DnsName("a.test")` and `IpAddress(127.0.0.1)`, as webpki writes names, without their kind.
-fn bare_name(name: &str) -> &str {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
-    inner.trim_matches('"')
 }
 
 /// Writes failures into the log, so many a second at the most.

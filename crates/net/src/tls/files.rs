@@ -1,10 +1,10 @@
 //! Reading certificates, keys, authorities and revocations from files. Every error names its file.
 
+use super::relaxed::{Place, relax};
 use quorate_text::io_text;
 use rustls::RootCertStore;
-use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{PemObject, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::collections::HashSet;
 use std::io;
@@ -58,11 +58,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 }
 
 /// A certificate with its chain and its key, which belong together.
-pub(super) fn key_pair(
-    certificate: &Path,
-    key: &Path,
-    provider: &CryptoProvider,
-) -> Result<Arc<CertifiedKey>, TlsError> {
+pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
     let (certificate_bytes, key_bytes) = (read(certificate)?, read(key)?);
     let chain = certificates(certificate, &certificate_bytes)?;
     if chain.is_empty() {
@@ -76,17 +72,20 @@ pub(super) fn key_pair(
         };
         return Err(TlsError::of_file(certificate, reason));
     }
-    let private = PrivateKeyDer::from_pem_slice(&key_bytes).map_err(|_| match sections(&key_bytes)[..] {
-        [] => "tls: failed to find any PEM data in key input",
-        [(SectionKind::Certificate, _)] => "tls: found a certificate rather than a key in the PEM for the private key",
-        _ => "tls: failed to parse private key",
+    let signing = super::keys::read(&key_bytes).unwrap_or_else(|| {
+        Err(match sections(&key_bytes)[..] {
+            [] => "tls: failed to find any PEM data in key input",
+            [(SectionKind::Certificate, _)] => {
+                "tls: found a certificate rather than a key in the PEM for the private key"
+            }
+            _ => "tls: failed to parse private key",
+        })
     });
-    let private = private.map_err(|reason| TlsError::of_file(key, reason))?;
-    let signing = provider.key_provider.load_private_key(private).map_err(|_| {
-        TlsError::of_file(key, "this key is of no supported kind: RSA from 2048 bits on, P-256, P-384, P-521, Ed25519")
-    })?;
+    let signing = signing.map_err(|reason| TlsError::of_file(key, reason))?;
+
+    let readable = CertifiedKey::new(vec![relax(&chain[0], Place::Leaf).der.into_owned()], signing.clone());
     let pair = CertifiedKey::new(chain, signing);
-    match pair.keys_match() {
+    match readable.keys_match() {
         // A kind of key that cannot tell its public half is taken as it is.
         Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(Arc::new(pair)),
         Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError {

@@ -6,12 +6,15 @@
 
 mod accept;
 mod certificate;
+mod chain;
 mod curves;
 mod dial;
 mod failure;
 mod files;
 mod generated;
 mod handshakes;
+mod keys;
+mod relaxed;
 mod reload;
 mod remote_address;
 mod settings;

@@ -1,17 +1,16 @@
 //! Who is on the other side: the checks of a certificate while hands are shaken.
 //!
-//! The chain is judged by webpki. Two rules are etcd's own: a certificate that lies in the file of authorities is trusted
-//! as it is (self-signed ones made by `openssl req -x509` call themselves authorities, which webpki does not take from a
-//! peer), and the allowed common names or host names.
+//! [`super::chain`] judges the chain. The rules for names are Go's, and two rules are etcd's own: a certificate that lies in the
+//! file of authorities is trusted as it is, and the allowed common names or host names.
 
 use super::certificate::CertificateNames;
+use super::chain::{self, Shown};
 use super::files::{Authorities, TlsError};
+use super::relaxed::{Place, relax};
 use super::settings::TlsSettings;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::sync::Arc;
@@ -53,43 +52,33 @@ impl Allowed {
     }
 }
 
-#[derive(Clone, Copy)]
-enum Shown {
-    ByServer,
-    ByClient,
-}
-
-/// A certificate that is one of the authorities needs no signature, but must be valid and meant for this.
-fn trusted_as_it_is(
+/// Checks that a certificate is trusted for the side that shows it, and returns its names.
+fn verify(
     authorities: &Authorities,
+    provider: &CryptoProvider,
     certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
     now: UnixTime,
     shown: Shown,
-) -> Option<Result<CertificateNames, Error>> {
+) -> Result<CertificateNames, CertificateError> {
+    let names = CertificateNames::read(certificate).ok_or(CertificateError::BadEncoding)?;
     if !authorities.certificates.contains(certificate) {
-        return None;
+        let algorithms = provider.signature_verification_algorithms.all;
+        chain::verify(certificate, intermediates, &authorities.roots.roots, algorithms, now, shown)?;
+        return Ok(names);
     }
-    let Some(names) = CertificateNames::read(certificate) else {
-        return Some(Err(CertificateError::BadEncoding.into()));
-    };
+
+    // One of the authorities needs no signature, but must be valid and meant for this.
     let is_for_this = match shown {
         Shown::ByServer => names.for_servers,
         Shown::ByClient => names.for_clients,
     };
-    Some(if !is_for_this {
-        Err(CertificateError::InvalidPurpose.into())
+    if !is_for_this {
+        Err(CertificateError::InvalidPurpose)
     } else if !names.is_valid_at(UNIX_EPOCH + Duration::from_secs(now.as_secs())) {
-        Err(CertificateError::Expired.into())
+        Err(CertificateError::Expired)
     } else {
         Ok(names)
-    })
-}
-
-/// A signature by another key of the same name is what a stranger's certificate has; etcd sends the alert for that.
-fn as_stranger(error: Error) -> Error {
-    match error {
-        Error::InvalidCertificate(CertificateError::BadSignature) => CertificateError::UnknownIssuer.into(),
-        other => other,
     }
 }
 
@@ -102,7 +91,12 @@ macro_rules! signatures_by_provider {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+            verify_tls12_signature(
+                message,
+                &relax(certificate, Place::Leaf).der,
+                signed,
+                &self.provider.signature_verification_algorithms,
+            )
         }
 
         fn verify_tls13_signature(
@@ -111,7 +105,12 @@ macro_rules! signatures_by_provider {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
+            verify_tls13_signature(
+                message,
+                &relax(certificate, Place::Leaf).der,
+                signed,
+                &self.provider.signature_verification_algorithms,
+            )
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -123,8 +122,8 @@ macro_rules! signatures_by_provider {
 /// Judges the certificates of those who connect.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    /// None: nobody is trusted, for the system knows no authority.
-    chains: Option<Arc<dyn ClientCertVerifier>>,
+    /// The names of the authorities, by which a client chooses its certificate.
+    subjects: Vec<DistinguishedName>,
     authorities: Authorities,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
@@ -136,19 +135,13 @@ impl ClientVerifier {
         authorities: Authorities,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
-        let chains = if authorities.roots.is_empty() {
-            None
-        } else {
-            let builder = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
-            Some(builder.build().map_err(|error| TlsError::new(error.to_string()))?)
-        };
-        Ok(Self { chains, authorities, allowed: Allowed::new(settings)?, provider })
+        Ok(Self { subjects: authorities.roots.subjects(), authorities, allowed: Allowed::new(settings)?, provider })
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.as_ref().map_or(&[], |chains| chains.root_hint_subjects())
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -157,13 +150,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Some(trusted) = trusted_as_it_is(&self.authorities, certificate, now, Shown::ByClient) {
-            trusted?;
-        } else if let Some(chains) = &self.chains {
-            chains.verify_client_cert(certificate, intermediates, now).map_err(as_stranger)?;
-        } else {
-            return Err(CertificateError::UnknownIssuer.into());
-        }
+        verify(&self.authorities, &self.provider, certificate, intermediates, now, Shown::ByClient)?;
         self.allowed.check(certificate)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -174,18 +161,10 @@ impl ClientCertVerifier for ClientVerifier {
 /// Judges the certificate of a member that this one connects to.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    trust: Trust,
+    /// `None`: members that make their own certificates cannot know each other's. As in etcd, traffic is only encrypted.
+    authorities: Option<Authorities>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
-}
-
-#[derive(Debug)]
-enum Trust {
-    /// Members that make their own certificates can't know each other's: as in etcd, traffic is encrypted, no more.
-    Everybody,
-    /// Nobody: no authority is known.
-    Nobody,
-    Chains(Arc<WebPkiServerVerifier>, Authorities),
 }
 
 impl ServerVerifier {
@@ -195,15 +174,7 @@ impl ServerVerifier {
         authorities: Option<Authorities>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
-        let trust = match authorities {
-            None => Trust::Everybody,
-            Some(authorities) if authorities.roots.is_empty() => Trust::Nobody,
-            Some(authorities) => {
-                let builder = WebPkiServerVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
-                Trust::Chains(builder.build().map_err(|error| TlsError::new(error.to_string()))?, authorities)
-            }
-        };
-        Ok(Self { trust, allowed: Allowed::new(settings)?, provider })
+        Ok(Self { authorities, allowed: Allowed::new(settings)?, provider })
     }
 }
 
@@ -213,24 +184,15 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
+        _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match &self.trust {
-            Trust::Everybody => {}
-            Trust::Nobody => return Err(CertificateError::UnknownIssuer.into()),
-            Trust::Chains(chains, authorities) => {
-                if let Some(names) = trusted_as_it_is(authorities, certificate, now, Shown::ByServer) {
-                    if names?.verify_hostname(&server_name.to_str()).is_err() {
-                        // This error lists the names for which the certificate is valid.
-                        rustls::client::verify_server_name(&certificate.try_into()?, server_name)?;
-                    }
-                } else {
-                    chains
-                        .verify_server_cert(certificate, intermediates, server_name, ocsp_response, now)
-                        .map_err(as_stranger)?;
-                }
-            }
+        if let Some(authorities) = &self.authorities {
+            let names = verify(authorities, &self.provider, certificate, intermediates, now, Shown::ByServer)?;
+            names.check_host(&server_name.to_str()).map_err(|presented| CertificateError::NotValidForNameContext {
+                expected: server_name.to_owned(),
+                presented,
+            })?;
         }
         self.allowed.check(certificate)?;
         Ok(ServerCertVerified::assertion())
