@@ -3,8 +3,7 @@
 
 use super::given::Note;
 use super::table::{Flag, Kind, Section, find, find_setting};
-use serde::Deserialize;
-use serde_yaml_ng::{Deserializer, Mapping, Value};
+use serde_yaml_ng::{Mapping, Value};
 
 /// Keys of the maps within the map, and the flags that they stand for.
 const NESTED: &[(&str, &str)] = &[
@@ -74,12 +73,8 @@ const WITHOUT_EFFECT: [&str; 2] =
 const UNREAD: [&str; 2] = ["discovery-fallback", "v2-deprecation"];
 
 /// Flags and their values, as texts of the command line.
-pub(crate) fn read(text: &str, notes: &mut Vec<Note>) -> Result<Vec<(&'static Flag, String)>, String> {
-    // As etcd: a mark of the byte order in front is passed over, and only the first document counts.
-    let Some(document) = Deserializer::from_str(text.trim_start_matches('\u{feff}')).next() else {
-        return Ok(Vec::new());
-    };
-    let document = Value::deserialize(document).map_err(|error| format!("configuration file: {error}"))?;
+pub(crate) fn read(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<(&'static Flag, String)>, String> {
+    let document = super::yaml::read(bytes).map_err(|error| format!("configuration file: {error}"))?;
     let map = match document {
         Value::Null => return Ok(Vec::new()),
         Value::Mapping(map) => map,
