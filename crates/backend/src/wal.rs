@@ -338,7 +338,10 @@ fn batch_of(request: &Bytes) -> Option<Bytes> {
     let header = header.filter(|header| header.auth_revision != 0);
     let caller =
         header.map(|header| Caller { user: header.username, auth_revision: header.auth_revision, cluster: false });
-    let command = Command { id: 0, operation: Some(operation), caller, allowance: None };
+    // The store reports the outcome only of a command with an id. etcd 3.4 does not note that it has applied AuthEnable,
+    // so that entry may come a second time, and its refusal means nothing.
+    let id = u64::from(!matches!(operation, Operation::AuthEnable(_)));
+    let command = Command { id, operation: Some(operation), caller, allowance: None };
     Some(CommandBatch { commands: vec![command] }.encode_to_vec().into())
 }
 

@@ -179,7 +179,7 @@ pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     let own: Vec<&Run> = runs.iter().copied().filter(|run| run.lineage() == lineage).collect();
     let has_forked = own.windows(2).any(|pair| {
         let outlives = |covered_s: i64| covered_s - HAND_OVER_S_MAX > span(&mut pair[1..].iter()).0;
-        pair[0].manifest.as_ref().is_some_and(|manifest| !manifest.has_ended && outlives(manifest.covered_unix_s))
+        pair[0].manifest.as_ref().is_some_and(|manifest| outlives(manifest.covered_unix_s))
     });
     overlaps || has_forked
 }

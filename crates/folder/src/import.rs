@@ -14,7 +14,7 @@ use quorate_backend::bbolt::Reader;
 use quorate_backend::content::Content;
 use quorate_backend::import::seed_records;
 use quorate_backend::v2::{Snapshot, SnapshotError};
-use quorate_backend::wal::{WalFile, WalTail, read_tail};
+use quorate_backend::wal::{WalFile, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -31,6 +31,10 @@ pub struct Imported {
     pub replayed: u64,
     /// Those among them that the log did not know to be committed; they may have been acknowledged.
     pub uncommitted: u64,
+    /// Those among them that were refused for lack of rights. Older releases of etcd check less, and may have carried them out.
+    pub denied: u64,
+    /// Whether the old cluster had other voters, which may have gone on without this member.
+    pub has_other_voters: bool,
     /// Whether keys of the v2 API may be lost, because a snapshot or a part of the log is missing.
     pub lacks_v2: bool,
 }
@@ -101,12 +105,14 @@ pub fn import(
     let wal_folder = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
     let v2 = v2_snapshot(&source.member().join("snap"), content.checkpoint.applied_index)?;
     let tail = read_tail(&wal_files(&wal_folder)?, content.checkpoint.applied_index, v2.index)?;
-    let uncommitted = uncommitted(&tail, &content.checkpoint);
+    // The only voter's log is all committed: it alone decides.
+    let has_other_voters = voters(&content.checkpoint) > 1;
+    let uncommitted = tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
     let v2 =
         tail.v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
     // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
     let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
-    let mut records = 0;
+    let (mut records, denied) = (0, std::cell::Cell::default());
     let replayed = tail.entries.len() as u64;
     let built = build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
@@ -118,16 +124,11 @@ pub fn import(
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);
-        Ok((checkpoint, Plan { on_top: replay(tail.entries), position: None, revision_bump }))
+        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), position: None, revision_bump }))
     })?;
-    Ok(Imported { built, records, replayed, uncommitted, lacks_v2 })
+    Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
 }
 
-/// Entries that the log did not know to be committed. The only voter's log is all committed: it alone decides.
-fn uncommitted(tail: &WalTail, file: &Checkpoint) -> u64 {
-    let voters = file.conf_state.as_ref().map_or(file.members.len(), |conf_state| conf_state.voters.len());
-    if voters <= 1 {
-        return 0;
-    }
-    tail.entries.iter().filter(|entry| entry.index > tail.commit).count() as u64
+fn voters(file: &Checkpoint) -> usize {
+    file.conf_state.as_ref().map_or(file.members.len(), |conf_state| conf_state.voters.len())
 }

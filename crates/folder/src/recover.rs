@@ -257,7 +257,9 @@ impl Survivor {
             // Changes of members are those of the old cluster.
             batch: (entry.entry_type == ENTRY_COMMANDS && !entry.data.is_empty()).then(|| entry.data.clone()),
         });
-        let plan = Plan { on_top: replay(replayed.collect()), position: None, revision_bump };
+        // Our own entries are refused by the same rules as when they were new.
+        let denied = std::cell::Cell::default();
+        let plan = Plan { on_top: replay(replayed.collect(), &denied), position: None, revision_bump };
         build(folders, cluster, |seed| {
             self.source.copy(seed, progress)?;
             let mut old = self.checkpoint.clone();

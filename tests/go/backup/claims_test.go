@@ -271,3 +271,94 @@ func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
 	p.expect(p.value("--key-file", key, "--at", old), 0, "old")
 	p.expect(p.value("--key-file", key), 0, "new")
 }
+
+// nextSecond waits until so many whole seconds have begun, and returns the last.
+func nextSecond(t *testing.T, count int) string {
+	second := time.Now().Truncate(time.Second).Add(time.Duration(count) * time.Second)
+	Eventually(t, ReadyLimit, "the clock", func() error {
+		if time.Now().Before(second) {
+			return Wanted("not yet")
+		}
+		return nil
+	})
+	return second.UTC().Format(time.RFC3339)
+}
+
+func TestAMemberThatLagsVouchesForNoTime(t *testing.T) {
+	p := newPlace(t)
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, lagging := c.Leader(), c.Followers()[0]
+	p.start(leader)
+	Must(t, os.Rename(p.path, p.path+".away"))
+	put(t, leader, "k", "old")
+	p.expect(p.ctl(lagging, "get", "k"), 0, "old")
+	nextSecond(t, 2)
+
+	stop(lagging)
+	put(t, leader, "k", "new")
+	moment := nextSecond(t, 3)
+	for _, s := range c.Members {
+		s.Kill()
+	}
+	Must(t, os.Rename(p.path+".away", p.path))
+	c.Start(lagging)
+	lagging.AwaitLog("there is no leader: clients are served what this member has, which may be old")
+	p.expect(p.ctl(lagging, "revision", "--at", moment, "--command-timeout=1s"), 1, "")
+	stop(lagging)
+
+	p.expect(p.value("--at=2"), 0, "old")
+	if got := p.value("--at", moment); got.code == 0 && !strings.Contains(got.stderr, "It lacks whatever changed") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestACopyOfAStoppedBackupBeginsItsOwnHistory(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	revision := p.write(s, "original")
+	order := regexp.MustCompile(`Order: (.*)`).FindStringSubmatch(p.await(s, 0, "Order:"))[1]
+	p.expect(p.ctl(s, "backup", "stop"), 0, "")
+	stop(s)
+
+	clone := NewServer(t, Programs(t).Server, s.Name)
+	Must(t, os.CopyFS(clone.DataDir, os.DirFS(s.DataDir)))
+	nextSecond(t, 2)
+	p.start(begun(clone), "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s")
+	p.expect(p.backup("prune"), 0, "Removed 0")
+	p.expect(p.value("--at", revision, "--backup-order", order), 0, "original")
+}
+
+func TestARollbackTakesNoOtherClustersValuesUnasked(t *testing.T) {
+	p := newPlace(t)
+	other := Single(t, Programs(t).Server)
+	p.start(other)
+	put(t, other, "k", "first")
+	revision := p.write(other, "of the other")
+	p.expect(p.ctl(other, "backup", "stop"), 0, "")
+	nextSecond(t, 2)
+
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	p.write(s, "own")
+	p.expect(p.ctl(s, "rollback", "k", "--to", revision, "--backup", p.path), 1, "--backup-order=")
+	p.expect(p.ctl(s, "get", "k"), 0, "own")
+}
+
+func TestPruningByHandKeepsTheOnlyCopy(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	revision := p.write(s, "kept")
+	p.expect(p.ctl(s, "backup", "stop"), 0, "")
+	first := p.objects("base")
+	nextSecond(t, 2)
+	p.start(s)
+	s.Kill()
+	for _, name := range p.objects("base")[len(first):] {
+		Must(t, os.Remove(name))
+	}
+
+	p.expect(p.backup("prune", "--keep=0s", "--keep-hourly=0s", "--keep-daily=0s"), 0, "Removed")
+	p.expect(p.value("--at", revision), 0, "kept")
+}

@@ -163,3 +163,44 @@ func TestImportBeginsAgainInItsOwnFolder(t *testing.T) {
 		}
 	}
 }
+
+func TestImportNoticesAnotherHistoryUnderTheSameNumbers(t *testing.T) {
+	t.Parallel()
+	old := Single(t, Programs(t).Peer)
+	put(t, old, "a", "1")
+	moved := NewServer(t, Programs(t).Server, "moved")
+	i := startImport(t, old.ClientURL, restoreFlags(moved)...).following()
+	stop(old)
+	earlier := filepath.Join(folder(t), "earlier")
+	Must(t, os.CopyFS(earlier, os.DirFS(old.DataDir)))
+	put(t, begun(old), "a", "mistake")
+	i.await("revision 3")
+
+	Must(t, i.command.Process.Signal(syscall.SIGSTOP))
+	old.Kill()
+	old.DataDir = earlier
+	put(t, begun(old), "b", "2")
+	put(t, old, "b", "3")
+	Must(t, i.command.Process.Signal(syscall.SIGCONT))
+	i.ends(1, "other changes at revision 3")
+}
+
+// etcd 3.4 grants a lease without a user. Its data file is put back, as if etcd was killed before it wrote the file.
+func TestImportNamesEntriesThatItRefuses(t *testing.T) {
+	t.Parallel()
+	old := Single(t, oldEtcd(t), "--bcrypt-cost=4")
+	addRoot(t, old)
+	enableAuth(t, old)
+	stop(old)
+	file, earlier := filepath.Join(old.DataDir, "member", "snap", "db"), filepath.Join(folder(t), "db")
+	copyFile(t, file, earlier)
+	grant(t, begun(old), 7, 600)
+	old.Kill()
+	copyFile(t, earlier, file)
+
+	link := filepath.Join(folder(t), "quorate")
+	Must(t, os.Symlink(Programs(t).Control, link))
+	if said := succeed(t, folder(t), link, "utl", "import", old.DataDir, "--data-dir", "new"); !strings.Contains(said, "Left out: 1 entries") {
+		t.Error(said)
+	}
+}

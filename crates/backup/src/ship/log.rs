@@ -64,8 +64,9 @@ impl LogUpload {
 
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
-        let (kind, run, cluster_id, unix_s) =
-            (Kind::Log as i32, work.order.run, work.member.cluster_id, work.now.unix_s);
+        // The time of an object says that no change before it is missing, which a member that may lag does not know.
+        let unix_s = work.now.stale_since_s.map_or(work.now.unix_s, |since_s| since_s.max(done.unix_s));
+        let (kind, run, cluster_id) = (Kind::Log as i32, work.order.run, work.member.cluster_id);
         let head =
             BackupPiece { kind, run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
         let (name, piece) = (LogName { first, last, revision, unix_s }, work.press.make(head, &raw));

@@ -41,6 +41,8 @@ pub struct Member {
     pub name: String,
     /// Its cluster.
     pub cluster_id: u64,
+    /// A hash of its cluster's token; 0: the default token.
+    pub cluster_token_hash: u64,
     /// A hash of its data folder's path and its URLs. A copy of the folder most likely runs with another.
     pub home: u64,
     /// Of its key file.
@@ -54,6 +56,8 @@ pub struct Now {
     pub ms: u64,
     /// The time of day, s since 1970. It is read after the store's view.
     pub unix_s: i64,
+    /// The last time at which a quorum confirmed that the view has every change, if none has just now; 0: never.
+    pub stale_since_s: Option<i64>,
     /// This member's place in the order in which members take over; the leader, who has most to do, comes last.
     pub rank: u64,
     /// Whether the member that uploads is out, or cannot be reached.

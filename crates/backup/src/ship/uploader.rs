@@ -79,7 +79,7 @@ pub(super) struct Uploader {
     survey_ms: u64,
     /// Since when the storage works and this member's log has a gap.
     lacking_since_ms: Option<u64>,
-    /// The time of its last turn, s since 1970.
+    /// The time of its last turn at which it had every change, s since 1970.
     turn_unix_s: i64,
     inventory: Inventory,
     log: LogUpload,
@@ -126,7 +126,7 @@ impl Uploader {
             *self = Self::new(work.member, mark, work.now);
         }
 
-        self.turn_unix_s = work.now.unix_s;
+        self.turn_unix_s = work.now.stale_since_s.unwrap_or(work.now.unix_s);
         let (problem, is_behind) = match work.key_problem().map_or_else(|| Ok(self.step(work, mark)), Err) {
             Err(problem) => (Some(problem), false),
             Ok(Ok(is_behind)) => (self.problem(), is_behind),
@@ -353,6 +353,7 @@ impl Uploader {
         let covered_unix_s = if work.view.is_covered_by(&self.done) { self.done.covered_unix_s } else { 0 };
         let manifest = BackupManifest {
             cluster_id: work.member.cluster_id,
+            cluster_token_hash: work.member.cluster_token_hash,
             lineage: names::lineage(work.order),
             member_name: work.member.name.clone(),
             key_id: id_of(work.member.key.as_ref()),
@@ -408,7 +409,11 @@ impl Uploader {
     }
 
     pub(super) fn wants_copy(&self, now: Now) -> bool {
-        self.holds && self.survey_ms != 0 && now.ms >= self.copies.next_ms && self.needs_copy()
+        self.holds
+            && self.survey_ms != 0
+            && now.ms >= self.copies.next_ms
+            && now.stale_since_s.is_none()
+            && self.needs_copy()
     }
 
     pub(super) fn copied(&mut self, now: Now, outcome: Result<(), String>) {

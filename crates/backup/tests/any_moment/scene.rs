@@ -60,7 +60,8 @@ impl Machine {
         let (wal, _) = Wal::open(disk.clone(), "wal", config, identity).expect("a new log");
         let store =
             Store::open(disk.clone(), "store", StoreConfig { revlog: REVLOG }, bootstrap()).expect("a new store");
-        let member = ship::Member { id, name: format!("m{id}"), cluster_id: CLUSTER_ID, home: id, key };
+        let member =
+            ship::Member { id, name: format!("m{id}"), cluster_id: CLUSTER_ID, cluster_token_hash: 0, home: id, key };
         Self { disk, wal, store, member, shipper: None, depot }
     }
 

@@ -47,6 +47,19 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
             imported.uncommitted
         );
     }
+    if imported.denied > 0 {
+        println!(
+            "Left out: {} entries of its log, for lack of rights. Older releases of etcd check less. If etcd was killed, it may have \
+             acknowledged them: start it, stop it with SIGTERM, and import again.",
+            imported.denied
+        );
+    }
+    if imported.has_other_voters {
+        println!(
+            "The old cluster had other members. If clients wrote while it was stopped member by member, those have more: import \
+             the folder with the highest revision."
+        );
+    }
     println!("{}{}", seed_note(&cluster, &imported.built), next_step(values, &folders));
     Ok(())
 }

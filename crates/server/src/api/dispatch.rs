@@ -77,7 +77,7 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::MemberPromote => handle!(cluster::member_promote),
 
         Method::Alarm => handle!(maintenance::alarm),
-        Method::Status => handle!(|call, message| maintenance::status(call, decode_checked(bytes)?, message)),
+        Method::Status => handle!(|call, message| maintenance::status(call, decode_checked(bytes)?, message).await),
         Method::Defragment => handle!(maintenance::defragment),
         Method::Hash => handle!(maintenance::hash),
         Method::HashKv => handle!(maintenance::hash_kv),

@@ -82,10 +82,12 @@ pub(crate) fn shown_size(bytes: u64) -> u64 {
 }
 
 /// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
-pub(super) fn status(call: &Authorized, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
+pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
     let MomentQuestion { unix_s, release, revision } = question;
     let reader = call.reader();
     if unix_s != 0 {
+        // A member that lags would take its last revision for that of the time.
+        call.member().read_barrier().await?;
         let mut answer = MomentAnswer::default();
         match reader.revision_at(unix_s) {
             Ok(revision) => answer.revision = revision,

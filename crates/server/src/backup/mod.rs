@@ -20,6 +20,7 @@ use quorate_member::peer::Transport;
 use quorate_member::tasks::queue::Sender;
 use quorate_member::threads::disk::DiskTask;
 use quorate_net::thread::work_behind;
+use quorate_proto::quoratepb::BackupManifest;
 use quorate_store::backup::BackupView;
 use ring::digest::{Context, SHA256};
 use std::path::{Path, PathBuf};
@@ -34,6 +35,9 @@ use upload::Bell;
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a member that stops waits for its last upload.
 const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a quorum may take to confirm that this member is current, and for how long that counts as now.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 
 /// Settings of the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,6 +59,17 @@ impl BackupSettings {
         let key = Key::of(&contents).map_err(|reason| anyhow::anyhow!("{}: {reason}", path.display()))?;
         Ok(Some(key))
     }
+}
+
+/// Whether a place has a copy of a cluster's store. An order without a manifest may be any cluster's.
+pub(crate) fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Result<bool, String> {
+    let depot = quorate_depot::open(url, quorate_depot::Purpose::Upload).map_err(|error| error.to_string())?;
+    let runs = quorate_backup::catalog::survey(&depot).map_err(|error| error.to_string())?;
+
+    let is_own = |manifest: &BackupManifest| {
+        manifest.cluster_id == cluster_id || token_hash != 0 && manifest.cluster_token_hash == token_hash
+    };
+    Ok(runs.iter().any(|run| !run.bases.is_empty() && run.manifest.as_ref().is_none_or(is_own)))
 }
 
 /// A hash of where a member runs.
@@ -79,6 +94,8 @@ pub(crate) struct Backup {
     /// Held by the thread that uploads.
     uploading: Arc<Mutex<()>>,
     bell: Bell,
+    /// When this member last had every change, by both clocks.
+    confirmed: parking_lot::Mutex<Option<(Instant, i64)>>,
 }
 
 impl Backup {
@@ -91,8 +108,8 @@ impl Backup {
         begins_anew: bool,
     ) -> Arc<Self> {
         let (begins_anew, look_now) = (AtomicBool::new(begins_anew), Notify::new());
-        let (uploading, bell) = (Arc::default(), Bell::default());
-        Arc::new(Self { backend, peers, folders, settings, member, begins_anew, look_now, uploading, bell })
+        let (uploading, bell, confirmed) = (Arc::default(), Bell::default(), parking_lot::Mutex::default());
+        Arc::new(Self { backend, peers, folders, settings, member, begins_anew, look_now, uploading, bell, confirmed })
     }
 
     /// Sees to the backup for as long as the member runs.
@@ -140,6 +157,26 @@ impl Backup {
     /// Has the thread take up a new order at once.
     pub(crate) fn wake(&self) {
         self.look_now.notify_one();
+    }
+
+    /// Has a quorum confirm that this member has every change so far, if a backup runs.
+    pub(crate) async fn confirm(&self) {
+        if self.backend.status().leader == 0 || self.backend.reader().backup().running().is_none() {
+            return;
+        }
+        let asked = (Instant::now(), unix_s(&self.backend));
+        if let Ok(Ok(())) = tokio::time::timeout(CONFIRMATION_WAIT, self.backend.read_barrier()).await {
+            *self.confirmed.lock() = Some(asked);
+        }
+    }
+
+    /// See [`quorate_backup::ship::Now::stale_since_s`].
+    fn stale_since_s(&self) -> Option<i64> {
+        match *self.confirmed.lock() {
+            _ if self.backend.status().is_newest => None,
+            Some((at, _)) if at.elapsed() < CONFIRMATION_WAIT => None,
+            confirmed => Some(confirmed.map_or(0, |(_, unix_s)| unix_s)),
+        }
     }
 
     /// Uploads what this member has applied. It is called when the member has parted from its clients.

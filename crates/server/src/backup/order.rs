@@ -84,8 +84,12 @@ pub(crate) async fn start(backup: &Backup, request: BackupRequest) -> Result<Wan
 
     let next = successor(&last, &url, unix_s(&backup.backend));
     let outcome = trial::conduct(backup, &url, names::folder(if may_go_on { &last } else { &next })).await;
-    let outcome = outcome.map_err(|error| Refusal::Impossible(format!("this member cannot use the place: {error}")))?;
+    let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
     let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
+    let is_shared = has_moved(&outcome, &mark) || is_overtaken(&last, &url).await;
+    let (may_go_on, next) =
+        (may_go_on && !is_shared, if is_shared { BackupOrder { lineage: next.run, ..next } } else { next });
+
     if key_id == 0 && last.encrypted && !request.unencrypted {
         let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
             --unencrypted";
@@ -115,11 +119,31 @@ pub(crate) async fn start(backup: &Backup, request: BackupRequest) -> Result<Wan
     Ok((with_key(if may_go_on && is_same_key { last } else { next }, key_id), doubt))
 }
 
+/// Whether the last uploader runs in another place now. It may be a copy, whose original goes on with the lineage.
+fn has_moved(outcome: &Outcome, mark: &BackupMark) -> bool {
+    let mut reports = outcome.iter().filter_map(|(_, report)| report.as_ref());
+    mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
+}
+
+/// Whether the place has a later order of the lineage than this cluster's last. A copy or its original has made it.
+async fn is_overtaken(last: &BackupOrder, url: &str) -> bool {
+    let (url, lineage) = (url.to_owned(), last.lineage);
+    let latest_own = names::folder(&BackupOrder { run: u64::MAX, ..last.clone() });
+    let runs = tokio::task::spawn_blocking(move || catalog::survey(&open(&url, Purpose::Upload)?)).await;
+    runs.into_iter().flatten().flatten().any(|run| run.lineage() == lineage && run.folder > latest_own)
+}
+
+fn unusable(member: &str, problem: &str) -> String {
+    let is_read_only = problem.to_lowercase().contains("read-only file system");
+    let advice = if is_read_only { ". Under systemd, add the folder to the service's ReadWritePaths=" } else { "" };
+    format!("{member} cannot use the place: {problem}{advice}")
+}
+
 /// The key of the members that answered, if all can use the place and have the same.
 fn common_key(outcome: &Outcome) -> Result<u64, String> {
     let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
     if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
-        return Err(format!("member {name} cannot use the place: {}", report.problem));
+        return Err(unusable(&format!("member {name}"), &report.problem));
     }
 
     let key_id = reports.first().ok_or("no member could try the place in time")?.1.key_id;

@@ -82,8 +82,15 @@ pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
 
     let problem = in_place(&trial, move |depot, trial| trial::take_part(depot, trial, member)).await.err();
     let (problem, key_id) = (problem.unwrap_or_default(), id_of(backup.member.key.as_ref()));
-    let report =
-        BackupReport { subject: trial.id, member, unix_s: unix_s(backend), problem, key_id, ..BackupReport::default() };
+    let report = BackupReport {
+        subject: trial.id,
+        member,
+        unix_s: unix_s(backend),
+        problem,
+        key_id,
+        home: backup.member.home,
+        ..BackupReport::default()
+    };
     // The member that asked takes silence for a failure.
     let _ = backend.propose(None, Operation::BackupReport(Box::new(report))).await;
 }

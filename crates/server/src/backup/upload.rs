@@ -99,6 +99,9 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 
     loop {
         let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
+        if stopping.is_none() && told.as_ref().is_some_and(|mark: &BackupMark| mark.member == backup.member.id) {
+            runtime.block_on(backup.confirm());
+        }
         let view = reader.backup();
         let mark = view.state.mark.clone().unwrap_or_default();
         let now = surroundings(backup, &mark, begun);
@@ -141,6 +144,7 @@ fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
     Now {
         ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
         unix_s: unix_s(&backup.backend),
+        stale_since_s: backup.stale_since_s(),
         rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
         is_alone: members.len() == 1,
         is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),

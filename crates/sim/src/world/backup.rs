@@ -109,7 +109,14 @@ impl World {
             view.applied.index = process.node.status().last_index;
         }
         let shipper = process.shipper.get_or_insert_with(|| {
-            let own = Member { id: member as u64 + 1, name: String::new(), cluster_id: 1, home: 1, key: None };
+            let own = Member {
+                id: member as u64 + 1,
+                name: String::new(),
+                cluster_id: 1,
+                cluster_token_hash: 0,
+                home: 1,
+                key: None,
+            };
             Shipper::new(
                 own,
                 order.clone(),

@@ -37,7 +37,7 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, _) = run.client().await?;
     let (revision, mut former) = match run.values.text("backup") {
         "" => kept(&mut client, &prefix, point).await?,
-        _ => restored(&run, &prefix, point).await?,
+        _ => restored(&run, &mut client, &prefix, point).await?,
     };
     let difference = Difference::read(&mut client, &prefix, &mut former).await?;
     let lines: String = difference.changes.iter().map(Change::line).collect();
@@ -93,10 +93,27 @@ async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, 
 }
 
 /// The same from a backup. A rollback deletes what a moment lacks, so the moment must be the wanted one.
-async fn restored(run: &Invocation, prefix: &[u8], point: Point) -> Result<(i64, Former), Failure> {
+async fn restored(
+    run: &Invocation,
+    client: &mut Client,
+    prefix: &[u8],
+    point: Point,
+) -> Result<(i64, Former), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &run.values).await?;
     if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.doubt) {
         return Err(Failure::failed(format!("{doubt} Say an earlier time, or --to={}", outcome.reached.revision)));
+    }
+
+    let (run_of_moment, is_chosen) = (&outcome.plan.run, !run.values.text("backup-order").is_empty());
+    if let (Some(manifest), Some(others), false) = (&run_of_moment.manifest, &outcome.plan.others, is_chosen) {
+        let own_id = client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
+        if manifest.cluster_id != own_id {
+            return Err(Failure::failed(format!(
+                "that moment is of cluster {:x}, and this is cluster {own_id:x}. {others} To write those values here, add \
+                 --backup-order={}",
+                manifest.cluster_id, run_of_moment.folder
+            )));
+        }
     }
 
     outcome.tell_notes();

@@ -53,18 +53,24 @@ pub(crate) struct Watch {
     stream: Option<Stream>,
     /// Each message asks how far the watch is.
     questions: Option<broadcast::Receiver<()>>,
+    repeats_last: bool,
 }
 
 impl Watch {
     /// Will watch what `create` says; the stream is made when the first reply is waited for.
     pub(crate) fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
-        Self { client, create, stream: None, questions: None }
+        Self { client, create, stream: None, questions: None, repeats_last: false }
     }
 
     /// The same watch, which also asks the server how far it is, once for each message; the answer comes as a reply without
     /// events. What is asked while there is no stream waits for one.
     pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
         Self { questions: Some(questions), ..self }
+    }
+
+    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can compare them.
+    pub(crate) fn repeating_last(self) -> Self {
+        Self { repeats_last: true, ..self }
     }
 
     /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.
@@ -157,8 +163,8 @@ impl Watch {
             return None;
         }
         if let Some(last) = reply.events.last().and_then(|event| event.kv.as_ref()) {
-            self.create.start_revision = last.mod_revision + 1;
-        } else {
+            self.create.start_revision = last.mod_revision + i64::from(!self.repeats_last);
+        } else if !self.repeats_last {
             self.create.start_revision = self.create.start_revision.max(revision + 1);
         }
         Some(WatchReply { header: reply.header, events: reply.events, compact_revision: 0, ended: None })

@@ -37,12 +37,10 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
             );
         }
 
-        // The last moment of a cluster's newest order stays, unless the user knows better.
-        let is_newest = if run.manifest.is_some() {
-            newest.folder == run.folder
-        } else {
-            runs.last().is_some_and(|last| last.folder == run.folder)
-        };
+        // The last moment of a cluster stays, unless the user knows better. An order without a copy has none.
+        let succeeds =
+            |other: &Run| other.folder > run.folder && (run.manifest.is_none() || other.lineage() == run.lineage());
+        let is_newest = !runs.iter().any(|other| succeeds(other) && !other.sound().bases.is_empty());
         let is_heard = run
             .manifest
             .as_ref()

@@ -2,8 +2,10 @@
 //!
 //! Not here: when it ends. The invariant: the folder gets whole revisions, each once and none left out.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use quorate_folder::follow::Change;
@@ -35,11 +37,19 @@ pub(super) struct Position {
     newest: Cell<i64>,
     /// The newest revision with a put that was passed on.
     last_put: Cell<i64>,
+    /// A revision, and hashes of its events as they first came.
+    last_events: RefCell<(i64, BTreeSet<u64>)>,
 }
 
 impl Position {
     pub(super) fn new(cluster_id: u64, revision: i64) -> Self {
-        Self { cluster_id, copied: watch::Sender::new(revision), newest: Cell::new(revision), last_put: Cell::new(0) }
+        Self {
+            cluster_id,
+            copied: watch::Sender::new(revision),
+            newest: Cell::new(revision),
+            last_put: Cell::new(0),
+            last_events: RefCell::default(),
+        }
     }
 
     /// The newest revision of the folder.
@@ -55,6 +65,23 @@ impl Position {
     /// Waits until the folder has this revision.
     pub(super) async fn reach(&self, revision: i64) {
         self.copied.subscribe().wait_for(|copied| *copied >= revision).await.expect("the sender is held here");
+    }
+
+    /// Refuses other events of the folder's newest revision than it has: etcd was restored, and has used that number again.
+    fn compare(&self, events: &[Event]) -> Result<(), Failure> {
+        let of = |revision: i64| -> BTreeSet<u64> {
+            let events = events.iter().filter(|event| revision_of(event) == revision);
+            events.map(|event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event.encode_to_vec())).collect()
+        };
+        let (revision, known) = &mut *self.last_events.borrow_mut();
+        if !of(*revision).is_subset(known) {
+            return Err(begin_again(&format!("etcd has other changes at revision {revision} than it had before")));
+        }
+
+        if let Some(newest) = events.last().map(revision_of).filter(|newest| newest > revision) {
+            (*revision, *known) = (newest, of(newest));
+        }
+        Ok(())
     }
 
     /// Asks a quorum for the newest revision. Refuses an etcd whose history is not the folder's.
@@ -100,7 +127,7 @@ async fn watch_once(
     // that one is compacted.
     let (key, range_end) = range_of(b"");
     let create = pb::WatchCreateRequest { key, range_end, start_revision: position.copied(), ..Default::default() };
-    let mut watch = Watch::new(client, create);
+    let mut watch = Watch::new(client, create).repeating_last();
 
     loop {
         let is_behind = position.newest.get() > position.copied();
@@ -121,6 +148,7 @@ async fn watch_once(
             return Ok(reason);
         }
 
+        position.compare(&reply.events)?;
         let changes = changes_after(copied, reply.events)?;
         if let Some(last) = changes.last().map(|change| change.revision.main) {
             let last_put = changes.iter().rfind(|change| !change.deletion).map(|change| change.revision.main);
@@ -148,6 +176,10 @@ fn changes_after(copied: i64, events: Vec<Event>) -> Result<Vec<Change>, Failure
         changes.push(Change { revision: last, deletion, key_value: kv.encode_to_vec().into() });
     }
     Ok(changes)
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 fn begin_again(reason: &str) -> Failure {
