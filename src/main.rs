@@ -3,6 +3,10 @@
 //!
 //! Owns the choice between them, and nothing else.
 
+mod process_one;
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+mod static_names;
+
 use quorate_cli::{Called, Offer, Page};
 use quorate_profile::heap::Sampled;
 use quorate_server::entry;
@@ -36,6 +40,10 @@ Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves ex
 ";
 
 fn main() -> ExitCode {
+    process_one::end_on_signals();
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    static_names::use_built_in_sources();
+
     // Keys and values may hold any bytes; the command line's crate knows how they travel.
     let mut arguments = std::env::args_os().map(|argument| quorate_cli::argument(&argument));
     let program = arguments.next().unwrap_or_default();

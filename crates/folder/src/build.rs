@@ -15,10 +15,13 @@ use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Wal};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
+use quorate_store::auth::AuthError;
 use quorate_store::disk::Disk;
+use quorate_store::error::Error;
 use quorate_store::members::Membership;
 use quorate_store::seed::{StoreSeed, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -76,7 +79,10 @@ pub fn build<'a>(
 ) -> anyhow::Result<Built> {
     ensure_vacant(folders)?;
     let claimed = Claimed::take(folders)?;
-    let made = while_unfinished(folders, || make(folders, cluster, seed));
+    let made = while_unfinished(folders, || {
+        let made = make(folders, cluster, seed)?;
+        folders.mark_for_scripts().map(|()| made)
+    });
     if made.is_err() {
         // Nothing of it may pass for a member.
         claimed.remove();
@@ -135,6 +141,7 @@ impl<'folders> Claimed<'folders> {
         unless_absent(fs::remove_dir_all(Folders::new(&self.folders.data).wal_folder()))?;
         unless_absent(fs::remove_dir_all(self.folders.member().join(STORE)))?;
         unless_absent(fs::remove_file(self.folders.download()))?;
+        self.folders.unmark_for_scripts();
         unless_absent(fs::remove_file(self.folders.unfinished()))
     }
 
@@ -224,14 +231,14 @@ fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<
     Ok(made)
 }
 
-/// Entries that are applied on top.
-pub(crate) fn replay<'a>(entries: Vec<WalEntry>) -> Option<OnTop<'a>> {
+/// Entries that are applied on top. `denied` counts their commands that are refused for lack of rights.
+pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<OnTop<'_>> {
     let apply = |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {
             match batch {
                 Some(batch) => {
-                    // What a command was refused for then, it is refused for again.
-                    store.apply_commands(index, term, batch, &|_| false)?;
+                    let replies = store.apply_commands(index, term, batch, &|_| true)?.replies;
+                    denied.set(denied.get() + replies.iter().filter(|(_, reply)| is_denial(reply)).count() as u64);
                 }
                 None => store.apply_empty(index, term),
             }
@@ -239,6 +246,10 @@ pub(crate) fn replay<'a>(entries: Vec<WalEntry>) -> Option<OnTop<'a>> {
         Ok(())
     };
     Some(Box::new(apply))
+}
+
+fn is_denial<T>(reply: &Result<T, Error>) -> bool {
+    matches!(reply, Err(Error::Auth(AuthError::PermissionDenied | AuthError::UserEmpty)))
 }
 
 fn begin_log(

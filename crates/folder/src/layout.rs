@@ -17,6 +17,10 @@ pub const STORE: &str = "store";
 /// The log, in the member's folder; `--wal-dir` is that folder itself, wherever it lies.
 const WAL: &str = "wal";
 
+/// What stands in `member/snap/db`.
+const NOTE_FOR_SCRIPTS: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
+                                and a copy of it is no backup: use `etcdctl snapshot save`.\n";
+
 /// A segment of the log, bytes. The log keeps one that grows and up to two spares beside what followers may need, so this
 /// is what an idle member's log costs, three times.
 pub const WAL_SEGMENT_BYTES: u64 = 16 << 20;
@@ -88,6 +92,32 @@ impl Folders {
         Ok(())
     }
 
+    /// Where etcd has its data file.
+    fn etcd_place(&self) -> PathBuf {
+        self.member().join("snap").join("db")
+    }
+
+    /// Puts a note in the place of etcd's data file. Start scripts take a folder without that file for empty, and remove its member.
+    pub fn mark_for_scripts(&self) -> anyhow::Result<()> {
+        let path = self.etcd_place();
+        if path.exists() {
+            return Ok(());
+        }
+
+        let folder = path.parent().expect("it lies in the member's folder");
+        let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(&path, NOTE_FOR_SCRIPTS));
+        written.with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// Takes the note away from a folder that is given up.
+    pub(crate) fn unmark_for_scripts(&self) {
+        let path = self.etcd_place();
+        if is_note_for_scripts(&path) && std::fs::remove_file(&path).is_ok() {
+            // A folder that holds something else stays.
+            let _ = std::fs::remove_dir(self.member().join("snap"));
+        }
+    }
+
     /// The file that only takes room, which a start without any gives up.
     pub fn reserve(&self) -> PathBuf {
         self.member().join("reserve")
@@ -118,8 +148,8 @@ impl Folders {
 
     /// The data file of a real etcd's folder, if it is one.
     pub fn etcd_file(&self) -> Option<PathBuf> {
-        let path = self.member().join("snap").join("db");
-        path.is_file().then_some(path)
+        let path = self.etcd_place();
+        (path.is_file() && !is_note_for_scripts(&path)).then_some(path)
     }
 
     /// Whether a real etcd wrote here: its data file or its log is there.
@@ -166,6 +196,23 @@ impl Folders {
         }
         Ok(())
     }
+}
+
+/// Refuses the note that a member writes in the place of etcd's data file, which scripts for etcd may have copied as a backup.
+pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
+    if is_note_for_scripts(path) {
+        bail!(
+            "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data folder \
+             with `quorate utl recover`",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn is_note_for_scripts(path: &Path) -> bool {
+    let is_as_long = path.metadata().is_ok_and(|file| file.len() == NOTE_FOR_SCRIPTS.len() as u64);
+    is_as_long && std::fs::read(path).is_ok_and(|content| content == NOTE_FOR_SCRIPTS.as_bytes())
 }
 
 fn has_file(folder: &Path, is_wanted: fn(&str) -> bool) -> bool {

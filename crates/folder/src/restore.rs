@@ -81,6 +81,7 @@ pub(crate) fn checkpoint_of(content: Content, taken: Taken) -> Checkpoint {
 
 /// Opens a backup, checks it, and reads everything but its records.
 pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<(Reader, Content)> {
+    crate::layout::ensure_no_note(file)?;
     let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
     if hash_check == HashCheck::Required {
         check_sum(&*opened)?;

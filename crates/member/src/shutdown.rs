@@ -19,10 +19,18 @@ pub fn or_die<T>(result: Result<T, impl Display>, what: &str) -> T {
 /// Why something failed, with all its causes; the operating system's in the words that Go programs use.
 pub fn reason(error: &anyhow::Error) -> String {
     let word = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {
+        Some(failed) if failed.kind() == std::io::ErrorKind::ReadOnlyFilesystem && is_service() => {
+            format!("{} (add the folder to the service's ReadWritePaths=)", io_text::reason(failed))
+        }
         Some(failed) => io_text::reason(failed),
         None => cause.to_string(),
     };
     error.chain().map(word).collect::<Vec<_>>().join(": ")
+}
+
+/// Whether systemd has started this process.
+fn is_service() -> bool {
+    std::env::var_os("INVOCATION_ID").is_some()
 }
 
 /// The signals that end a server.

@@ -13,6 +13,7 @@ pub use ready::Greeting;
 
 use crate::api::cluster::promotion;
 use crate::auth::Authenticator;
+use crate::auto::{self, Ports, Token};
 use crate::backup::{self, Backup};
 use crate::config::{Config, InitialClusterState, REQUEST_BYTES_MAX};
 use crate::http::watching;
@@ -85,6 +86,8 @@ const FOUNDING_TERM: u64 = 1;
 const BLOCKING_THREADS_MAX: usize = 16;
 /// How long a leader that stops waits for its successor.
 const HAND_OVER_WAIT: Duration = Duration::from_millis(600);
+/// How long a member that stops waits to hear that its last upload lacks nothing.
+const LAST_CONFIRMATION_WAIT: Duration = Duration::from_millis(100);
 /// How often a leader that stops looks whether anybody is left.
 const CONNECTED_LOOK: Duration = Duration::from_millis(10);
 /// Election timeouts that a removed member goes on for at the most: members that have not applied its removal may need its vote.
@@ -130,7 +133,11 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
-    let data = open_data(&config, &metrics, &runtime, &tls.dialer)?;
+    let ports = || {
+        let Claims { peers, metrics, .. } = Claims::each(&config, &tls)?;
+        Ok(Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)? })
+    };
+    let data = open_data(&config, &metrics, &runtime, &tls.dialer, &ports)?;
     let threads = ClientThreads::start(client_threads::count(config.client_threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
     let certificates = [("client", tls.clients), ("peer", tls.peers)];
@@ -151,7 +158,10 @@ fn log_settings(config: &Config) {
     let state = match config.initial_cluster_state {
         InitialClusterState::New => "new",
         InitialClusterState::Existing => "existing",
+        InitialClusterState::Auto => "auto",
     };
+    let is_auto = config.initial_cluster_state == InitialClusterState::Auto;
+    let is_token_secret = is_auto && !Token::new(&config.initial_cluster_token).is_default();
     let urls = |list: &[Address]| list.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
     tracing::info!(
         "quorate-version" = quorate_net::version::QUORATE,
@@ -175,13 +185,18 @@ fn log_settings(config: &Config) {
         "listen-client-http-urls" = urls(&config.listen_client_http_urls),
         "initial-cluster" = config.initial_cluster_text(),
         "initial-cluster-state" = state,
-        "initial-cluster-token" = config.initial_cluster_token.as_str(),
+        "initial-cluster-token" = if is_token_secret { "(hidden)" } else { &config.initial_cluster_token },
         "v2-deprecation" = "write-only",
         "force-new-cluster" = config.force_new_cluster,
         "max-learners" = config.max_learners as u64,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
         "starting an etcd server"
     );
+    if is_auto && !is_token_secret && !config.peer_tls.client_cert_auth && config.peer_tls.trusted_ca_file.is_none() {
+        tracing::warn!(
+            "any program that reaches the peer port can join this cluster: set a secret --initial-cluster-token, or peer TLS"
+        );
+    }
     if config.unsafe_no_fsync {
         tracing::warn!("syncs are left out (--unsafe-no-fsync): a crash of the machine loses acknowledged writes");
     }
@@ -235,22 +250,23 @@ struct Claims {
 
 impl Claims {
     fn new(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
+        // Sockets on which nobody listens yet may share an address, so once all are listened on, for a moment.
+        let Self { clients, http, peers, metrics } = Self::each(config, tls)?;
+        [clients, http, peers, metrics].iter().flatten().try_for_each(Claim::try_out)?;
+        Self::each(config, tls)
+    }
+
+    fn each(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
         let reuse_port = if config.operability.socket_reuse_port { ReusePort::Yes } else { ReusePort::No };
         let claim = |addresses: &[Address], acceptor: &Option<Arc<TlsAcceptor>>| {
             claim_all(addresses, acceptor.as_ref(), reuse_port)
         };
-        let claim_each = || {
-            anyhow::Ok(Self {
-                clients: claim(&config.listen_client_urls, &tls.clients)?,
-                http: claim(&config.listen_client_http_urls, &tls.clients)?,
-                peers: claim(&config.listen_peer_urls, &tls.peers)?,
-                metrics: claim(&config.operability.listen_metrics_urls, &tls.metrics)?,
-            })
-        };
-        // Sockets on which nobody listens yet may share an address, so once all are listened on, for a moment.
-        let Self { clients, http, peers, metrics } = claim_each()?;
-        [clients, http, peers, metrics].iter().flatten().try_for_each(Claim::try_out)?;
-        claim_each()
+        Ok(Self {
+            clients: claim(&config.listen_client_urls, &tls.clients)?,
+            http: claim(&config.listen_client_http_urls, &tls.clients)?,
+            peers: claim(&config.listen_peer_urls, &tls.peers)?,
+            metrics: claim(&config.operability.listen_metrics_urls, &tls.metrics)?,
+        })
     }
 }
 
@@ -502,10 +518,13 @@ async fn run_member(
         threads,
         certificates,
     });
+    let services = peer::Services {
+        promotion: promotion(surface.gate.clone(), surface.loads.unattributed(), stopped.clone()),
+        admission: auto::admission(&config, running.backend.clone(), running.transport.clone(), FOUNDING_TERM),
+    };
     for listener in peer_listeners {
         tracing::info!(address = listener.address.to_string(), "serving peer traffic");
-        let promotion = promotion(surface.gate.clone(), surface.loads.unattributed(), stopped.clone());
-        running.transport.config().runtime.spawn(peer::serve(listener, running.transport.clone(), promotion));
+        running.transport.config().runtime.spawn(peer::serve(listener, running.transport.clone(), services.clone()));
     }
     for listener in metrics_listeners {
         tracing::info!(address = listener.url(), "serving metrics");
@@ -577,8 +596,15 @@ async fn run_member(
 fn backup_of(config: &Config, running: &Running, key: Option<Key>) -> Arc<Backup> {
     let identity = running.backend.identity();
     let home = backup::home(&config.data_dir, &[&config.advertise_client_urls, &config.initial_advertise_peer_urls]);
-    let member =
-        ship::Member { id: identity.member_id, name: config.name.clone(), cluster_id: identity.cluster_id, home, key };
+    let cluster_token_hash = Token::new(&config.initial_cluster_token).hash();
+    let member = ship::Member {
+        id: identity.member_id,
+        name: config.name.clone(),
+        cluster_id: identity.cluster_id,
+        cluster_token_hash,
+        home,
+        key,
+    };
     let (backend, peers) = (running.backend.clone(), running.transport.clone());
     Backup::new(backend, peers, data::folders(config), config.backup.clone(), member, config.force_new_cluster)
 }
@@ -602,6 +628,7 @@ async fn stop_member(
     let Running { backend, mailbox, waiting, transport, apply, disk, threads } = running;
     drop((apply, disk));
     time_marks::note_last(&backend).await;
+    let _ = tokio::time::timeout(LAST_CONFIRMATION_WAIT, backup.confirm()).await;
     let status = backend.status();
     if status.leader == status.id && !status.sole_voter {
         mailbox.post(Input::TransferLeader { to: 0 });

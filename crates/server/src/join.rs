@@ -139,7 +139,7 @@ fn ensure_unknown(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
         !has_served && !cluster.heard.contains(&own_id),
         "member {own_id:x} has already been bootstrapped: the cluster runs and knows it, but its data folder is empty. \
          Remove the member from the cluster, add it again (`quorate ctl member replace` does both), and start it with \
-         --initial-cluster-state=existing"
+         --initial-cluster-state=existing. Members that all run with --initial-cluster-state=auto do this by themselves"
     );
     Ok(())
 }

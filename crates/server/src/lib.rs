@@ -2,6 +2,7 @@
 
 mod api;
 pub mod auth;
+mod auto;
 mod backup;
 pub mod boot;
 pub mod config;

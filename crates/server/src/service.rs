@@ -10,3 +10,8 @@ pub(crate) fn tell_ready() {
         Err(error) => tracing::error!(error = error.to_string(), "failed to notify systemd for readiness"),
     }
 }
+
+/// Sets the line that `systemctl status` shows. The log has the same text, so a failure is no loss.
+pub(crate) fn tell_status(text: &str) {
+    let _ = sd_notify::notify(&[NotifyState::Status(&text.replace('\n', " "))]);
+}

@@ -37,6 +37,9 @@ struct Arguments {
     /// Let an operator change the members meanwhile.
     #[arg(long)]
     members: bool,
+    /// Let members lose their folders and join again by themselves.
+    #[arg(long, conflicts_with_all = ["members", "rot", "integrity", "slow"])]
+    auto: bool,
     /// Let many clients ask all the time.
     #[arg(long)]
     busy: bool,
@@ -89,6 +92,7 @@ fn replay(seed: u64, options: Options) -> String {
     let plant = options.plant.map_or(String::new(), |plant| format!(" --plant {}", plant.name()));
     let long = if options.long { " --long" } else { "" };
     let rot = if options.rot { " --rot" } else { "" };
+    let auto = if options.auto { " --auto" } else { "" };
     let members = if options.members { " --members" } else { "" };
     let integrity = if options.integrity { " --integrity" } else { "" };
     let admin = if options.admin { " --admin" } else { "" };
@@ -97,7 +101,7 @@ fn replay(seed: u64, options: Options) -> String {
     let threads = if options.threads { " --threads" } else { "" };
     let backup = if options.backup { " --backup" } else { "" };
     let slow = if options.slow { " --slow" } else { "" };
-    let flags = format!("{plant}{long}{rot}{members}{integrity}{admin}{busy}{locks}{threads}{backup}{slow}");
+    let flags = format!("{plant}{long}{rot}{members}{auto}{integrity}{admin}{busy}{locks}{threads}{backup}{slow}");
     format!("cargo run --release -p quorate-sim --example sim -- --seed {seed}{flags} --trace")
 }
 
@@ -141,6 +145,7 @@ fn main() -> ExitCode {
         long: arguments.long,
         rot: arguments.rot,
         members: arguments.members,
+        auto: arguments.auto,
         admin: arguments.admin,
         busy: arguments.busy,
         locks: arguments.locks,

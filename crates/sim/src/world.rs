@@ -16,6 +16,7 @@ mod finish;
 mod integrity;
 mod limits;
 mod locks;
+mod lost_folders;
 mod member;
 mod operator;
 mod record_repair;
@@ -86,6 +87,8 @@ pub struct Options {
     pub rot: bool,
     /// Whether an operator changes the members meanwhile.
     pub members: bool,
+    /// Whether members lose their folders, and join again by themselves.
+    pub auto: bool,
     /// Whether an administrator keeps users and roles, a quota and the cluster's version, and clients are bound by them.
     pub admin: bool,
     /// Whether members compare and scrub their stores, and stores come to differ or rot and are repaired.
@@ -152,6 +155,8 @@ pub struct Counts {
     pub changes: u64,
     /// Voters that were replaced by one change.
     pub replacements: u64,
+    /// Folders that members lost.
+    pub lost_folders: u64,
     /// Beginnings of rounds of digests, as the members apply them.
     pub rounds: u64,
     /// Stores that came to differ.
@@ -285,6 +290,8 @@ enum Event {
     Probe { member: usize },
     Settle,
     OperatorTurn,
+    LoseFolder,
+    AskForPlace { member: usize },
     AdministratorTurn,
     Move { member: usize },
     Removed { member: usize, life: u64 },
@@ -376,6 +383,8 @@ struct World {
     replaces: bool,
     /// Whether members move to other addresses.
     moves: bool,
+    /// The newest machine of each member that has lost a folder.
+    arrivals: Vec<Member>,
     administrator: administrator::Administrator,
     locks: locks::Locks,
     backups: backup::Backups,
@@ -471,6 +480,7 @@ impl World {
             hostile_random: Random::new(scenario.seed ^ HOSTILE),
             replaces: Random::new(scenario.seed ^ REPLACES).coin(),
             moves: options.members && Random::new(scenario.seed ^ MOVES).coin(),
+            arrivals: Vec::new(),
             administrator: administrator::Administrator::new(scenario.seed, scenario.keys),
             locks: locks::Locks::new(&scenario),
             backups: backup::Backups::new(scenario.seed),
@@ -529,6 +539,10 @@ impl World {
         if self.options.members {
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
             self.after(after_us, Event::OperatorTurn);
+        }
+        if self.options.auto {
+            let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
+            self.after(after_us, Event::LoseFolder);
         }
         if self.options.admin {
             self.after(1_000, Event::AdministratorTurn);
@@ -619,6 +633,8 @@ impl World {
             Event::Probe { member } => self.probe(member),
             Event::Settle => self.settle(),
             Event::OperatorTurn => self.operator_turn(),
+            Event::LoseFolder => self.lose_folder(),
+            Event::AskForPlace { member } => self.ask_for_place(member),
             Event::Move { member } => self.follow_address(member),
             Event::AdministratorTurn => self.administrator_turn(),
             Event::Removed { member, .. } => self.end(member, member::End::Removed),

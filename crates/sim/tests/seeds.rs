@@ -94,6 +94,19 @@ fn a_lock_has_one_holder() {
     assert!(handovers > 500 && late_writes > 50, "{handovers} handovers, {late_writes} late writes");
 }
 
+/// Members lose their folders under all other faults. No acknowledged write is lost, and each gets its vote back.
+#[test]
+fn members_without_data_come_back() {
+    let (mut lost_folders, mut replacements) = (0, 0);
+    for seed in 0..400 {
+        let report = run(seed, Options { auto: true, ..Options::default() });
+        green(&report, " --auto");
+        lost_folders += report.counts.lost_folders;
+        replacements += report.counts.replacements;
+    }
+    assert!(lost_folders > 300 && replacements > 200, "{lost_folders} lost, {replacements} replaced");
+}
+
 /// The members upload a backup while all the faults strike, and what is there at the end is restored.
 #[test]
 fn a_backup_gives_back_what_the_cluster_had() {

@@ -5,6 +5,10 @@
 //! change by the same entry; [`Membership::check`] is a pure function of the table and the change, so that every member
 //! decides alike.
 
+mod arrival;
+
+pub use arrival::{Conflict, Step};
+
 use crate::error::Error;
 use bytes::Bytes;
 use prost::Message;
@@ -21,6 +25,8 @@ pub struct Membership {
     removed: BTreeSet<u64>,
     /// Learners, and the voter whose place each takes (0: nobody's).
     auto_promoted: BTreeMap<u64, u64>,
+    /// Those of them that are their voter, back without its data.
+    rejoining: BTreeSet<u64>,
 }
 
 impl Membership {
@@ -36,6 +42,7 @@ impl Membership {
         Self {
             removed: checkpoint.removed_members.iter().copied().collect(),
             auto_promoted: promoted.chain(replacing).collect(),
+            rejoining: checkpoint.replacements.iter().filter(|each| each.rejoins).map(|each| each.learner).collect(),
             ..Self::new(checkpoint.members.iter().cloned())
         }
     }
@@ -46,7 +53,8 @@ impl Membership {
         checkpoint.members = self.to_vec();
         checkpoint.removed_members = self.removed();
         checkpoint.auto_promoted = self.auto_promoted.keys().copied().collect();
-        checkpoint.replacements = replacing.map(|(learner, voter)| Replacement { learner, voter }).collect();
+        let replacement = |(learner, voter)| Replacement { learner, voter, rejoins: self.is_rejoining(learner) };
+        checkpoint.replacements = replacing.map(replacement).collect();
     }
 
     /// A member.
@@ -84,6 +92,11 @@ impl Membership {
         self.auto_promoted.iter().map(|(learner, voter)| (*learner, *voter))
     }
 
+    /// Whether a learner replaces its voter only while that one is silent.
+    pub fn is_rejoining(&self, learner: u64) -> bool {
+        self.rejoining.contains(&learner)
+    }
+
     fn is_voter(&self, id: u64) -> bool {
         self.members.get(&id).is_some_and(|member| !member.is_learner)
     }
@@ -99,7 +112,7 @@ impl Membership {
         match (change.action(), known) {
             (Action::Add, Some(_)) => Err(Error::MemberExists),
             (Action::Add, None) => {
-                self.check_urls(wanted)?;
+                self.check_urls(wanted, if change.rejoins { change.replaces } else { id })?;
                 let learners = self.members.values().filter(|member| member.is_learner).count();
                 if wanted.is_learner && learners as u64 >= u64::from(change.learners_max) {
                     return Err(Error::TooManyLearners);
@@ -113,7 +126,7 @@ impl Membership {
                 }
             }
             (_, None) => Err(Error::MemberNotFound),
-            (Action::Update, Some(_)) => self.check_urls(wanted),
+            (Action::Update, Some(_)) => self.check_urls(wanted, id),
             (Action::Promote, Some(known)) if known.is_learner => match change.replaces {
                 old if old != 0 && !self.is_voter(old) => Err(Error::MemberNotFound),
                 _ => Ok(()),
@@ -126,10 +139,9 @@ impl Membership {
         }
     }
 
-    /// No URL may lead to two members.
-    fn check_urls(&self, wanted: &Member) -> Result<(), Error> {
-        let mut others = self.members.values().filter(|member| member.id != wanted.id);
-        if others.any(|other| other.peer_ur_ls.iter().any(|url| wanted.peer_ur_ls.contains(url))) {
+    /// No member but `owner` may have one of the URLs.
+    fn check_urls(&self, wanted: &Member, owner: u64) -> Result<(), Error> {
+        if self.iter().any(|other| other.id != owner && share_url(other, wanted)) {
             return Err(Error::PeerUrlExists);
         }
         Ok(())
@@ -150,6 +162,7 @@ impl Membership {
                     self.members.insert(member.id, member.clone());
                     if change.auto_promote && member.is_learner {
                         self.auto_promoted.insert(member.id, change.replaces);
+                        self.rejoining.extend(change.rejoins.then_some(member.id));
                     }
                 }
                 Action::Update => {
@@ -170,7 +183,13 @@ impl Membership {
         for voter in self.auto_promoted.values_mut().filter(|voter| !members.contains_key(&**voter)) {
             *voter = 0;
         }
+        self.rejoining.retain(|id| self.auto_promoted.get(id).is_some_and(|voter| *voter != 0));
     }
+}
+
+/// Whether two members have a peer URL in common.
+pub fn share_url(one: &Member, other: &Member) -> bool {
+    one.peer_ur_ls.iter().any(|url| other.peer_ur_ls.contains(url))
 }
 
 /// The change in an encoded command, and the command's id; `None` when it holds no change.

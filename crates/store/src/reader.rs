@@ -198,6 +198,11 @@ impl StoreReader {
         self.core.state.read().members.to_vec()
     }
 
+    /// The table of members, with the replacements under way.
+    pub fn membership(&self) -> crate::members::Membership {
+        self.core.state.read().members.clone()
+    }
+
     /// Members that were removed and may not come back under their old id.
     pub fn is_removed(&self, id: u64) -> bool {
         self.core.state.read().members.is_removed(id)

@@ -45,7 +45,7 @@ func open(t *testing.T, s *Server, place string) *page {
 	return openAt(t, cmp.Or(s.PagesURL, s.ClientURL)+"/dashboard"+place)
 }
 
-func openAt(t *testing.T, address string) *page {
+func openAt(t *testing.T, address string, more ...chromedp.ExecAllocatorOption) *page {
 	t.Helper()
 	path := ""
 	for _, name := range []string{"chromium", "chromium-browser", "google-chrome"} {
@@ -59,7 +59,7 @@ func openAt(t *testing.T, address string) *page {
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.WindowSize(1400, 1200),
 		chromedp.WSURLReadTimeout(callLimit), chromedp.NoSandbox, chromedp.Flag("ignore-certificate-errors", true))
-	ctx, cancel := chromedp.NewExecAllocator(context.Background(), options...)
+	ctx, cancel := chromedp.NewExecAllocator(context.Background(), append(options, more...)...)
 	t.Cleanup(cancel)
 	ctx, cancel = chromedp.NewContext(ctx)
 	t.Cleanup(cancel)

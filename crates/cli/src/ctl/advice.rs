@@ -10,8 +10,54 @@ const COMPACTED: &str = "mvcc: required revision has been compacted";
 /// The same for a command that was given no `--rev`.
 const COMPACTED_MEANWHILE: &str = "that part of the history is forgotten. A command that follows changes begins with the present keys when it is started again";
 
-/// The advice if no member answers.
-const NOBODY_LISTENS: &str = "start a member with `quorate server`, or name those of your cluster with --endpoints";
+/// Parts of the reasons why no member answers, the more special ones first, and what helps.
+const UNREACHABLE: &[(&[&str], &str)] = &[
+    (&["connection refused"], "start a member with `quorate server`, or name those of your cluster with --endpoints"),
+    (&["no such file or directory"], "no member listens on that socket: check its path in --endpoints"),
+    (&["permission denied"], "this user may not open that socket: check its owner and mode"),
+    (&["missing port"], "give each endpoint a port, usually 2379"),
+    (
+        &["lookup", "no such host", "not known", "name resolution"],
+        "the name has no address: check --endpoints and the name server",
+    ),
+    (&["unknown authority"], "name the authority that signed the member's certificate with --cacert"),
+    (
+        &["certificate is valid for", "IP SANs", "not valid for any names"],
+        "use a name in --endpoints that the member's certificate has, or give the member a certificate for this name",
+    ),
+    (&["has expired or is not yet valid"], "renew the member's certificate, or correct this machine's clock"),
+    (&["certificate required"], "the member wants a client certificate: give --cert and --key"),
+    (
+        &[
+            "bad certificate",
+            "unknown certificate",
+            "expired certificate",
+            "revoked certificate",
+            "unsupported certificate",
+        ],
+        "the member refuses the client certificate, or wants one (--cert, --key). Its log says why",
+    ),
+    (
+        &["does not look like a TLS handshake"],
+        "that port does not speak TLS: use http://, and leave out --cacert, --cert and --key",
+    ),
+    (
+        &["frame too large"],
+        "that port does not speak gRPC in plain text: use the client port (usually 2379), with https:// if it has TLS",
+    ),
+    (
+        &["EOF", "connection reset", "broken pipe"],
+        "the other side closed the connection: check http:// against https://, and that this is the client port. The member's log may say more",
+    ),
+    (&["unreachable", "no route"], "there is no route to that address: check --endpoints and the network"),
+];
+
+/// The advice for every other reason.
+const SILENT: &str = "check the address and the firewall, and read the member's log: a member that starts serves only when it has found its cluster";
+
+/// The advice if a member is reached, but the time of the command is over.
+const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
+     --endpoints shows which are up, and whether one leads. A change may have been made all the same";
 
 /// Ends of etcd's texts, the more special ones first, and what helps.
 const ADVICE: &[(&str, &str)] = &[
@@ -80,9 +126,16 @@ const ADVICE: &[(&str, &str)] = &[
 
 /// What helps against an error with this text; `names_revision`: the command was given `--rev`.
 pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str> {
-    if message.starts_with(NO_ANSWER) {
-        return Some(NOBODY_LISTENS);
+    if let Some(rest) = message.strip_prefix(NO_ANSWER) {
+        // The reason stands behind the endpoints, whose names may hold any word.
+        let reason = rest.split_once(": ").map_or(rest, |(_, reason)| reason);
+        let known = UNREACHABLE.iter().find(|(parts, _)| parts.iter().any(|part| reason.contains(part)));
+        return Some(known.map_or(SILENT, |&(_, advice)| advice));
     }
+    if message.ends_with("context deadline exceeded") {
+        return Some(TOO_LATE);
+    }
+
     let (_, text) = message.rsplit_once("etcdserver: ")?;
     if text.starts_with(COMPACTED) && !names_revision {
         return Some(COMPACTED_MEANWHILE);
@@ -109,7 +162,7 @@ mod tests {
             advice("etcdserver: request timed out, possibly due to connection lost"),
             advice("etcdserver: request timed out")
         );
-        assert_eq!(advice("context deadline exceeded"), None);
+        assert_eq!(advice("context deadline exceeded"), Some(TOO_LATE));
         assert_eq!(advice("etcdserver: key is not provided"), None);
     }
 

@@ -15,7 +15,7 @@ use super::entry::Invocation;
 use super::failure::Failure;
 use super::settings;
 use crate::command_line::tree::{AsyncAction, Command};
-use accounts::{AUTH, ROLE, USER};
+use accounts::{AUTH, OWN_AUTH, ROLE, USER};
 use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
 use keys::{COMPACTION, HISTORY, OWN_GET, REVISION, ROLLBACK, TXN};
 pub(crate) use keys::{DEL, GET, PUT, WATCH};
@@ -94,7 +94,7 @@ static OWN_ROOT: Command<Action> = Command {
         MEMBERS,
         OBSERVE,
         REGISTER,
-        AUTH,
+        OWN_AUTH,
         ROLE,
         USER,
         CHECK,

@@ -25,6 +25,7 @@ const MARKING: &str = "snapshot/v3_snapshot.go:404";
 
 /// Opens a backend file and looks at every page.
 pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
+    quorate_folder::layout::ensure_no_note(&path(word))?;
     let file = ReadingFile::open(&path(word)).map_err(|error| Failure::failed(io_text("open", word, &error)))?;
     let reader = Reader::open(file).map_err(|error| Failure::failed(error.to_string()))?;
     reader

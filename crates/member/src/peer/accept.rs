@@ -4,7 +4,7 @@ use super::answers::{Answer, json, members_json, method_not_allowed, text, with_
 use super::frame::{FrameError, FrameReader};
 use super::lane::Receiving;
 use super::link::{Incoming, Link};
-use super::questions::{Promotion, Questions};
+use super::questions::{Questions, Services};
 use super::release::{Release, TOO_OLD};
 use super::snapshot::Compared;
 use super::transport::{Task, Transport};
@@ -43,8 +43,8 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves a peer listener. Runs until it is aborted.
-pub async fn serve(listener: Listener, transport: Transport, promotion: Promotion) {
-    let questions = Arc::new(Questions::new(promotion));
+pub async fn serve(listener: Listener, transport: Transport, services: Services) {
+    let questions = Arc::new(Questions::new(services));
     let newcomers = Arc::new(Handshakes::with_bounds(CONNECTIONS_MAX, CONNECTION_TIMEOUT));
     loop {
         let (connection, remote) = match listener.socket.accept().await {
@@ -62,13 +62,13 @@ pub async fn serve(listener: Listener, transport: Transport, promotion: Promotio
         let (security, newcomers) = (listener.security.clone(), newcomers.clone());
         tokio::spawn(async move {
             let Some(accepted) = security.accept(connection, remote).await else { return };
-            let origin = Origin::Peer { has_certificate: accepted.stream.has_certificate() };
+            let has_certificate = accepted.stream.has_certificate();
             let (transport, questions) = (&transport, &*questions);
             let service = service_fn(move |request: Request<Body>| async move {
                 Ok::<_, Infallible>(if Questions::are_at(request.uri().path()) {
-                    presented(questions.answer(request, transport).await, transport)
+                    presented(questions.answer(request, has_certificate, transport).await, transport)
                 } else {
-                    answer(request, transport, origin)
+                    answer(request, transport, Origin::Peer { has_certificate })
                 })
             });
             let serving = hyper::server::conn::http1::Builder::new()

@@ -30,7 +30,7 @@ pub use accept::serve;
 pub use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
 pub use fetch::{Fetched, ask, fetch};
-pub use questions::Promotion;
+pub use questions::{Admission, Promotion, Services, read_question};
 pub use release::Release;
 pub use transport::Transport;
 
@@ -44,6 +44,8 @@ pub const CONTROL_PATH: &str = "/quorate/control";
 pub const SNAPSHOT_PATH: &str = "/quorate/snapshot";
 /// Path of a connection that the asked member is to use as if it had opened it.
 pub const REVERSE_PATH: &str = "/quorate/reverse";
+/// Path of the question of a member without data.
+pub const JOIN_PATH: &str = "/quorate/join";
 /// Header: the cluster, in hex.
 pub const CLUSTER_HEADER: &str = "x-cluster-id";
 /// Header: who sends, in hex.

@@ -1,9 +1,10 @@
-//! What etcd's members ask each other over plain HTTP: a hash of the history, and the promotion of a learner.
+//! Questions over plain HTTP: for a place in the cluster, for a hash of the history, and for the promotion of a learner.
 //!
-//! Quorate's members ask neither; tools may. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
+//! The last two are those of etcd's members; here only tools ask them. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
 use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
-use super::{ETCD_CLUSTER_HEADER, Transport};
+use super::{ETCD_CLUSTER_HEADER, JOIN_PATH, Transport};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::ALLOW;
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -18,39 +19,70 @@ use tokio::time::timeout;
 /// Promotes a learner, if whoever the headers name may do that at the client port.
 pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
+/// Answers a member without data. It is given the request's body, and whether the sender showed a trusted certificate.
+pub type Admission = Arc<dyn Fn(Bytes, bool) -> BoxFuture<'static, Result<Bytes, (StatusCode, String)>> + Send + Sync>;
+
+/// What the server answers for the peer port.
+#[derive(Clone)]
+pub struct Services {
+    pub promotion: Promotion,
+    pub admission: Admission,
+}
+
 const HASH_PATH: &str = "/members/hashkv";
 const PROMOTION_FOLDER: &str = "/members/promote/";
-/// A question for a hash names a revision, and nothing else.
-const BODY_BYTES_MAX: usize = 1 << 10;
+/// The largest question lists the members of a cluster.
+const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The body of a question, within the bounds.
+pub async fn read_question(request: Request<Body>) -> Result<Bytes, (StatusCode, String)> {
+    match timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_BYTES_MAX).collect()).await {
+        Ok(Ok(body)) => Ok(body.to_bytes()),
+        _ => Err((StatusCode::BAD_REQUEST, "error reading body".to_owned())),
+    }
+}
 
 /// Answers them.
 pub(super) struct Questions {
-    promotion: Promotion,
+    services: Services,
     /// Each hash reads the whole history.
     hashing: Semaphore,
 }
 
 impl Questions {
-    pub(super) fn new(promotion: Promotion) -> Self {
-        Self { promotion, hashing: Semaphore::new(1) }
+    pub(super) fn new(services: Services) -> Self {
+        Self { services, hashing: Semaphore::new(1) }
     }
 
     /// Whether a path is one of theirs.
     pub(super) fn are_at(path: &str) -> bool {
-        path == HASH_PATH || path.starts_with(PROMOTION_FOLDER)
+        path == HASH_PATH || path == JOIN_PATH || path.starts_with(PROMOTION_FOLDER)
     }
 
-    pub(super) async fn answer(&self, request: Request<Body>, transport: &Transport) -> Answer {
+    pub(super) async fn answer(&self, request: Request<Body>, has_certificate: bool, transport: &Transport) -> Answer {
         let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
         let answer = match request.uri().path().strip_prefix(PROMOTION_FOLDER) {
             Some(id) => self.promote(id, &request, transport).await,
+            None if request.uri().path() == JOIN_PATH => self.admit(request, has_certificate, transport).await,
             None => self.hash(request, transport).await,
         };
         answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
+    }
+
+    async fn admit(
+        &self,
+        request: Request<Body>,
+        has_certificate: bool,
+        transport: &Transport,
+    ) -> Result<Answer, (StatusCode, String)> {
+        let admitting = (self.services.admission)(read_question(request).await?, has_certificate);
+        // Not on the thread of the node, which this waits for.
+        let reply = transport.config().bulk_runtime.spawn(admitting).await;
+        Ok(text(StatusCode::OK, reply.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??))
     }
 
     async fn promote(
@@ -61,7 +93,7 @@ impl Questions {
     ) -> Result<Answer, (StatusCode, String)> {
         let unknown = || (StatusCode::NOT_FOUND, format!("member {} not found in cluster", id.escape_debug()));
         let id = id.parse().map_err(|_| unknown())?;
-        let promoting = (self.promotion)(id, request.headers().clone());
+        let promoting = (self.services.promotion)(id, request.headers().clone());
         // Not on the thread of the node, which this waits for.
         let promoted = transport.config().bulk_runtime.spawn(promoting).await;
         match promoted.unwrap_or_else(|error| Err(Status::new(Code::Internal, error.to_string()))) {
@@ -77,9 +109,7 @@ impl Questions {
         if cluster.is_some_and(|cluster| !cluster.is_empty() && cluster.as_bytes() != own_cluster.as_bytes()) {
             return Err((StatusCode::PRECONDITION_FAILED, "cluster ID mismatch".to_owned()));
         }
-        let body = timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_BYTES_MAX).collect()).await;
-        let Ok(Ok(body)) = body else { return Err(bad("error reading body")) };
-        let asked: Option<serde_json::Value> = serde_json::from_slice(&body.to_bytes()).ok();
+        let asked: Option<serde_json::Value> = serde_json::from_slice(&read_question(request).await?).ok();
         let revision = asked.as_ref().and_then(|asked| match asked.as_object()?.get("revision") {
             Some(revision) => revision.as_i64(),
             None => Some(0),

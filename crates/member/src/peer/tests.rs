@@ -106,7 +106,11 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
         removal: Arc::default(),
         cluster_clock: Arc::default(),
     });
-    let serving = tokio::spawn(serve(listener, transport.clone(), promotion()));
+    let serving = tokio::spawn(serve(
+        listener,
+        transport.clone(),
+        super::Services { promotion: promotion(), admission: Arc::new(|body, _| Box::pin(async { Ok(body) })) },
+    ));
     Peer { id, url, mailbox, transport, serving }
 }
 

@@ -88,7 +88,7 @@ impl Node {
     }
 
     /// Whether a follower has replied within so many election timeouts.
-    fn is_heard(&self, id: u64, timeouts: u64) -> bool {
+    pub(super) fn is_heard(&self, id: u64, timeouts: u64) -> bool {
         let ticks = timeouts * self.config.election_ticks as u64;
         let is_recent = |follower: &Follower| self.ticks < follower.tick + ticks;
         self.consensus.is_active(id) || self.handover.followers.get(&id).is_some_and(is_recent)

@@ -34,6 +34,8 @@ const READY_TENTHS: u64 = 9;
 pub(super) struct Changes {
     /// The commit index one tick ago: a learner that has as much has caught up. `None` in a leader's first tick.
     commit_before: Option<u64>,
+    /// For how many ticks this member has led.
+    led_ticks: u64,
     /// When leadership was handed over for the sake of a removal, in ticks.
     handed_over: Option<u64>,
     /// Since when this leader is in a joint configuration that it can't leave itself, in ticks.
@@ -178,12 +180,22 @@ impl Node {
     /// Promotes a learner that asked for it and holds everything that was committed one tick ago; the voter whose place it
     /// takes goes with the same change.
     pub(super) fn promote_caught_up(&mut self, now_ms: u64) {
+        self.changes.led_ticks += 1;
         let Some(caught_up) = self.changes.commit_before.replace(self.consensus.commit()) else { return };
         if !self.consensus.can_change_members() || self.proposals.next_change().is_some() {
             return;
         }
-        let is_ready = |&(id, _): &(u64, u64)| {
-            self.consensus.is_active(id) && self.consensus.matched(id).is_some_and(|has| has >= caught_up)
+
+        // A new leader has not heard from anybody yet, so it needs an election timeout to tell silence.
+        let is_silent = |voter: u64| {
+            voter != self.config.id
+                && self.changes.led_ticks > self.config.election_ticks as u64
+                && !self.is_heard(voter, 2)
+        };
+        let is_ready = |&(id, voter): &(u64, u64)| {
+            let has_caught_up =
+                self.consensus.is_active(id) && self.consensus.matched(id).is_some_and(|has| has >= caught_up);
+            has_caught_up && (!self.consensus.members().is_rejoining(id) || is_silent(voter))
         };
         if let Some((id, replaces)) = self.consensus.members().auto_promoted().find(is_ready) {
             let member = Some(Member { id, ..Member::default() });

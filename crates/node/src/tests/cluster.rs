@@ -54,8 +54,13 @@ pub(super) fn member(id: u64, is_learner: bool) -> Member {
 
 /// A change of members with this command id.
 pub(super) fn change(id: u64, action: Action, member: Member, auto_promote: bool) -> Command {
-    let change =
-        MemberChange { member: Some(member), action: action as i32, learners_max: 1, auto_promote, replaces: 0 };
+    let change = MemberChange {
+        member: Some(member),
+        action: action as i32,
+        learners_max: 1,
+        auto_promote,
+        ..MemberChange::default()
+    };
     Command { id, operation: Some(Operation::MemberChange(change)), caller: None, allowance: None }
 }
 

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod leases;
+mod rejoining;
 mod safety;
 mod scripts;
 mod standstill;

@@ -188,7 +188,7 @@ fn new_cluster(words: &[&str]) -> Cluster {
     })
 }
 
-fn add_member(cluster: &mut Cluster, id: u64) {
+pub(super) fn add_member(cluster: &mut Cluster, id: u64) {
     cluster.add(super::cluster::config(id), super::cluster::ModelStore::default());
 }
 

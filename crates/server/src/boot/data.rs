@@ -1,6 +1,7 @@
 //! From folders to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
 
 use super::room::make_room;
+use crate::auto::{self, Place, Ports};
 use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
 use crate::join::{self, Beginning};
@@ -72,9 +73,16 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
         match config.initial_cluster_state {
             InitialClusterState::New => config.verify_bootstrap().map_err(Error::msg)?,
             InitialClusterState::Existing => config.verify_join().map_err(Error::msg)?,
+            InitialClusterState::Auto => verify_auto(config)?,
         }
     }
     Ok(())
+}
+
+/// A member that `--initial-cluster` does not name can only join, so it needs no entry there.
+fn verify_auto(config: &Config) -> anyhow::Result<()> {
+    let is_newcomer = !config.initial_cluster.is_empty() && !config.initial_cluster.contains_key(&config.name);
+    if is_newcomer { Ok(()) } else { config.verify_bootstrap().map_err(Error::msg) }
 }
 
 /// Creates the folders and keeps every other process out of them while the answer lives.
@@ -112,12 +120,13 @@ pub(super) struct Data {
     pub(super) imported_leases: Option<Vec<LeaseRecord>>,
 }
 
-/// Opens store and log, or makes them for a new member.
+/// Opens store and log, or makes them for a new member. `ports` opens those on which it answers while it waits for its place.
 pub(super) fn open_data(
     config: &Config,
     metrics: &Metrics,
     runtime: &Runtime,
     dialer: &TlsDialer,
+    ports: &dyn Fn() -> anyhow::Result<Ports>,
 ) -> anyhow::Result<Data> {
     let folders = folders(config);
     let member_folder = folders.member();
@@ -139,6 +148,7 @@ pub(super) fn open_data(
         (identity, bootstrap) = match config.initial_cluster_state {
             InitialClusterState::New => begin_cluster(&found, runtime, dialer)?,
             InitialClusterState::Existing => join_cluster(&found, runtime, dialer)?,
+            InitialClusterState::Auto => runtime.block_on(find_place(&found, dialer, ports))?,
         };
     } else if !has_store {
         bail!(
@@ -188,6 +198,12 @@ pub(super) fn open_data(
         );
     }
     folders.mark_begun()?;
+    if let Err(error) = folders.mark_for_scripts() {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "start scripts that are written for etcd may take this folder for empty"
+        );
+    }
     let applied = (position.applied_index, position.applied_term);
     recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
     if config.force_new_cluster && has_wal {
@@ -221,40 +237,77 @@ pub(super) fn tell_defragmentation(threshold_megabytes: u64, stats: &StoreStats)
     }
 }
 
-/// A new cluster of the members that the settings name.
-fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    config.verify_bootstrap().map_err(Error::msg)?;
-    let members: Vec<Member> = config
-        .initial_cluster
-        .iter()
-        .map(|(name, urls)| Member {
-            id: member_id(urls, &config.initial_cluster_token),
-            name: name.clone(),
-            peer_ur_ls: urls.clone(),
-            ..Member::default()
-        })
-        .collect();
-    let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
-    voters.sort_unstable();
-    let own = members.iter().find(|member| member.name == config.name).expect("verify_bootstrap checked it");
-    let identity = wal::Identity { cluster_id: cluster_id(&voters), member_id: own.id };
-    let conf_state = match runtime.block_on(join::check_new(config, dialer, own.id, identity.cluster_id))? {
-        Beginning::Empty => ConfState { voters, ..ConfState::default() },
-        Beginning::FromSnapshot => ConfState::default(),
+/// The members that the settings name, and the id of their cluster.
+fn first_members(config: &Config) -> (Vec<Member>, u64) {
+    let member = |(name, urls): (&String, &Vec<String>)| Member {
+        id: member_id(urls, &config.initial_cluster_token),
+        name: name.clone(),
+        peer_ur_ls: urls.clone(),
+        ..Member::default()
     };
-    Ok((identity, Bootstrap { members, conf_state }))
+    let members: Vec<Member> = config.initial_cluster.iter().map(member).collect();
+    let cluster_id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
+    (members, cluster_id)
 }
 
-/// A member of a cluster that runs: it knows the others, and has nothing of the log.
-fn join_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    let (cluster, member_id) = runtime.block_on(join::join(config, dialer))?;
+/// The start of a member that the settings name as one of the first.
+fn as_founder(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
+    let (members, cluster_id) = first_members(config);
+    let own = members.iter().find(|member| member.name == config.name).expect("only a first member founds");
+    let identity = wal::Identity { cluster_id, member_id: own.id };
+
+    let mut conf_state = ConfState::default();
+    if beginning == Beginning::Empty {
+        conf_state.voters = members.iter().map(|member| member.id).collect();
+        conf_state.voters.sort_unstable();
+    }
+    (identity, Bootstrap { members, conf_state })
+}
+
+/// The start of a member that a running cluster has added: it knows the others, and has nothing of the log.
+fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Identity, Bootstrap) {
     tracing::info!(
         "local-member-id" = format!("{member_id:x}"),
-        "cluster-id" = format!("{:x}", cluster.id),
+        "cluster-id" = format!("{cluster_id:x}"),
         "joining a running cluster"
     );
-    let identity = wal::Identity { cluster_id: cluster.id, member_id };
-    Ok((identity, Bootstrap { members: cluster.members, conf_state: ConfState::default() }))
+    (wal::Identity { cluster_id, member_id }, Bootstrap { members, conf_state: ConfState::default() })
+}
+
+/// `--initial-cluster-state=new`
+fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
+    config.verify_bootstrap().map_err(Error::msg)?;
+    let (identity, _) = as_founder(config, Beginning::Empty);
+    let beginning = runtime.block_on(join::check_new(config, dialer, identity.member_id, identity.cluster_id))?;
+    Ok(as_founder(config, beginning))
+}
+
+/// `--initial-cluster-state=existing`
+fn join_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
+    let (cluster, member_id) = runtime.block_on(join::join(config, dialer))?;
+    Ok(as_added(cluster.id, member_id, cluster.members))
+}
+
+/// `--initial-cluster-state=auto`
+async fn find_place(
+    config: &Config,
+    dialer: &TlsDialer,
+    ports: &dyn Fn() -> anyhow::Result<Ports>,
+) -> anyhow::Result<(wal::Identity, Bootstrap)> {
+    verify_auto(config)?;
+
+    // A start that was killed before it made its log left an empty store, which names the members of that attempt.
+    let folders = folders(config);
+    if read_checkpoint(&folders).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !folders.has_begun() {
+        let store = folders.member().join(STORE);
+        std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
+    }
+
+    let (first, cluster_id) = first_members(config);
+    Ok(match auto::find_place(config, first, cluster_id, ports()?, dialer).await {
+        Place::Founder(beginning) => as_founder(config, beginning),
+        Place::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),
+    })
 }
 
 /// Leaves this member alone with its data.

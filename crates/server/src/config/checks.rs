@@ -121,6 +121,8 @@ pub enum InitialClusterState {
     New,
     /// This member was added to it.
     Existing,
+    /// The member finds out by asking the others.
+    Auto,
 }
 
 /// Applies defaults and rules; the error is in etcd's words where etcd has the rule.
@@ -220,6 +222,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         finding: discovery::finding(&given)?,
         initial_cluster_state: match given.text("initial-cluster-state") {
             "existing" => InitialClusterState::Existing,
+            "auto" => InitialClusterState::Auto,
             _ => InitialClusterState::New,
         },
         initial_cluster_token: given.text("initial-cluster-token").to_owned(),

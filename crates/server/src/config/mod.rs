@@ -13,6 +13,7 @@ mod operability;
 mod parse;
 mod security;
 mod table;
+mod yaml;
 
 #[cfg(test)]
 mod etcd_flags;

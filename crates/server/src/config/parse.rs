@@ -87,9 +87,9 @@ fn configure(
 }
 
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+    let bytes = std::fs::read(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
     let mut values = Values::new();
-    for (flag, text) in file::read(&text, notes)? {
+    for (flag, text) in file::read(&bytes, notes)? {
         check(flag, &text).map_err(|reason| format!("{path}: {}: {reason}", flag.name))?;
         values.insert(flag.name, settled(flag, text));
     }

@@ -144,7 +144,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "feature-gates", Kind::Text, "", Support::Served, "NAME=true,NAME=false pairs that switch etcd's features."),
     flag(Section::Clustering, "initial-advertise-peer-urls", Kind::Urls, "http://localhost:2380", Support::Served, "Where other members reach this one, comma separated."),
     flag(Section::Clustering, "initial-cluster", Kind::Text, "default=http://localhost:2380", Support::Served, "The first members: NAME=URL pairs, comma separated."),
-    flag(Section::Clustering, "initial-cluster-state", Kind::Choice(&["new", "existing"]), "new", Support::Served, "Whether the cluster is made now or this member joins one."),
+    flag(Section::Clustering, "initial-cluster-state", Kind::Choice(&["new", "existing", "auto"]), "new", Support::Served, "Whether the cluster is made now or this member joins one; with auto, a member without data asks the others."),
     flag(Section::Clustering, "initial-cluster-token", Kind::Text, "etcd-cluster", Support::Served, "Keeps clusters of equal addresses apart."),
     flag(Section::Clustering, "advertise-client-urls", Kind::Urls, "http://localhost:2379", Support::Served, "Where clients reach this member, comma separated."),
     flag(Section::Clustering, "discovery", Kind::Text, "", Support::Served, "Discovery service of the v2 protocol."),

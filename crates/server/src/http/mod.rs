@@ -68,7 +68,9 @@ fn refuse<B>(surface: &ClientSurface, info: &ConnectionInfo, request: &Request<B
         return surface.http.refuse_host(request);
     }
     let names_user = info.common_name.as_deref().is_some_and(|name| !name.is_empty());
-    let is_gateway = asked_path(request.uri().path()).starts_with(routes::ROOT);
+    // The refusal is only a warning for clients that expect rights from the name. The dashboard asks for a password.
+    let is_gateway =
+        asked_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
     let ignored = names_user && is_gateway && surface.http.gateway && surface.backend.reader().auth_enabled();
     ignored.then(|| {
         refusal(

@@ -92,8 +92,11 @@ impl MembersModel {
         if self.out.contains(&id) || (change.action() != Action::Add && !self.has(id)) {
             return Err(Error::MemberNotFound);
         }
-        let taken =
-            self.known.iter().any(|(other, known)| *other != id && known.urls.iter().any(|url| urls.contains(url)));
+        let may_share = |other: u64| other == id || change.rejoins && other == change.replaces;
+        let taken = self
+            .known
+            .iter()
+            .any(|(other, known)| !may_share(*other) && known.urls.iter().any(|url| urls.contains(url)));
         match change.action() {
             Action::Add if self.has(id) => return Err(Error::MemberExists),
             Action::Add | Action::Update if taken => return Err(Error::PeerUrlExists),

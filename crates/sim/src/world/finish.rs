@@ -28,6 +28,7 @@ impl World {
             && (!self.options.integrity || self.is_whole())
             && self.log.model().leases().is_empty()
             && !self.log.members().is_joint()
+            && self.are_all_back()
             && self.limits_at_rest();
         if !self.tend_shocks(quiet) && (quiet || self.now_us >= self.settle_deadline_us()) {
             self.phase = Phase::Over;
@@ -54,7 +55,9 @@ impl World {
             let ttl_us = ttl_s as u64 * 1_000_000;
             ttl_us + ttl_us / 1_000_000 * self.scenario.drift_ppm + self.lease_late_us_max()
         });
-        self.healed_us + self.scenario.recovery_us_max().max(leases_us) + 100_000
+        // Members without data join one after the other.
+        let recovery_us = self.scenario.recovery_us_max() * (1 + self.arrivals.len() as u64);
+        self.healed_us + recovery_us.max(leases_us) + 100_000
     }
 
     /// Whether all members that can run do, with all of the log applied.
@@ -97,6 +100,9 @@ impl World {
             if self.log.members().is_joint() {
                 return Err(Violation::new("members", "a replacement has begun and never came to its end"));
             }
+        }
+        if !self.are_all_back() {
+            return Err(Violation::new("members", "a member that lost its folder has not got its vote back"));
         }
         // Of a record that nobody can read any more a watcher is told that it is broken.
         let is_readable = |machine: &Machine| {

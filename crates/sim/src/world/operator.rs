@@ -94,7 +94,7 @@ impl World {
     }
 
     /// A new machine, if there may be one more: the member that it is to be.
-    fn add_machine(&mut self) -> Option<Member> {
+    pub(super) fn add_machine(&mut self) -> Option<Member> {
         if self.machines.len() >= self.scenario.members + MACHINES_MORE_MAX {
             return None;
         }

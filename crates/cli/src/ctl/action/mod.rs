@@ -4,6 +4,7 @@
 //! then acts; so a wrong word is found even when no server can be reached.
 
 pub(crate) mod about;
+pub(crate) mod accounts;
 pub(crate) mod alarm;
 pub(crate) mod auth;
 pub(crate) mod backup;
@@ -15,6 +16,7 @@ pub(crate) mod endpoint;
 pub(crate) mod history;
 pub(crate) mod import;
 pub(crate) mod interrupt;
+pub(crate) mod keep;
 pub(crate) mod kv;
 pub(crate) mod lease;
 pub(crate) mod line;

@@ -177,13 +177,13 @@ impl Replacement {
     async fn add(&mut self, replaces: u64) -> Result<u64, Failure> {
         let peer_ur_ls = self.peer_urls.clone();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
-        let reply = self.change(request).await?;
+        let reply = change(&mut self.client, request).await?;
         self.printer.print(Reply::MemberAdd { name: &self.name, reply: &reply })?;
         Ok(reply.member.unwrap_or_default().id)
     }
 
     async fn remove(&mut self) -> Result<(), Failure> {
-        let reply = self.change(pb::MemberRemoveRequest { id: self.id }).await?;
+        let reply = change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await?;
         let list = pb::MemberListResponse { header: reply.header, members: reply.members };
         self.printer.print(Reply::MemberChanged(self.id, "removed from", &list))
     }
@@ -214,17 +214,6 @@ impl Replacement {
         }
     }
 
-    /// Asks for a change until the members have been connected for long enough to be sure of the quorum.
-    async fn change<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
-        let until = Instant::now() + HEALTHY_PATIENCE;
-        loop {
-            match self.client.ask(request.clone()).await {
-                Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,
-                answered => return answered,
-            }
-        }
-    }
-
     /// Waits until the new member runs, holds the data and was promoted.
     async fn wait_for_vote(&mut self, new: u64) -> Result<(), Failure> {
         let name = &self.name;
@@ -246,6 +235,17 @@ impl Replacement {
                 }
                 Some(_) => sleep(LOOK_INTERVAL).await,
             }
+        }
+    }
+}
+
+/// Asks for a change until the members have been connected for long enough to be sure of the quorum.
+pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
+    let until = Instant::now() + HEALTHY_PATIENCE;
+    loop {
+        match client.ask(request.clone()).await {
+            Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,
+            answered => return answered,
         }
     }
 }

@@ -2,16 +2,35 @@
 
 use super::{AUTHENTICATION, Action, leaf, topic};
 use crate::command_line::tree::Command;
-use crate::ctl::action::{auth, role, user};
+use crate::ctl::action::{accounts, auth, role, user};
 use quorate_text::flags::{Flag, Kind};
 
-pub(super) const AUTH: Command<Action> =
-    topic!("auth", "Enable or disable authentication").group(AUTHENTICATION).children(&[
-        leaf("disable", "Disables authentication", &auth::disable).lesson("PROGRAM --user=root:secret auth disable"),
-        leaf("enable", "Enables authentication", &auth::enable)
-            .lesson("PROGRAM user add root:secret\nPROGRAM auth enable"),
-        leaf("status", "Returns authentication status", &auth::status).lesson("PROGRAM auth status"),
-    ]);
+const AUTH_DISABLE: Command<Action> =
+    leaf("disable", "Disables authentication", &auth::disable).lesson("PROGRAM --user=root:secret auth disable");
+
+const AUTH_ENABLE: Command<Action> =
+    leaf("enable", "Enables authentication", &auth::enable).lesson("PROGRAM user add root:secret\nPROGRAM auth enable");
+
+const AUTH_STATUS: Command<Action> =
+    leaf("status", "Returns authentication status", &auth::status).lesson("PROGRAM auth status");
+
+pub(super) const AUTH: Command<Action> = topic!("auth", "Enable or disable authentication")
+    .group(AUTHENTICATION)
+    .children(&[AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS]);
+
+/// What `quorate ctl` has of it.
+pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
+    leaf("apply <file>", "Makes the users of a file, and enables authentication", &accounts::apply)
+        .long(
+            "The file is JSON: {\"root\": {\"password-file\": \"root.txt\"}, \"web\": {\"password-file\": \"web.txt\", \
+             \"readwrite\": [\"web/\"], \"read\": [\"config/\"]}}. Each user gets a role of its name with exactly these \
+             prefixes. Other users and roles stay as they are. The command can be repeated.",
+        )
+        .lesson("PROGRAM --user=root auth apply users.json"),
+    AUTH_DISABLE,
+    AUTH_ENABLE,
+    AUTH_STATUS,
+]);
 
 pub(super) const ROLE: Command<Action> = topic!("role", "Role related commands").group(AUTHENTICATION).children(&[
     leaf("add <role name>", "Adds a new role", &role::add).lesson("PROGRAM role add reader"),

@@ -2,7 +2,7 @@
 
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
 use crate::command_line::tree::Command;
-use crate::ctl::action::{member, replace};
+use crate::ctl::action::{keep, member, replace};
 use quorate_text::flags::{Flag, Kind};
 
 const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the new member.");
@@ -55,6 +55,9 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
             ),
         ])
         .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
+    leaf("keep <memberName>...", "Removes all members but the named ones", &keep::keep)
+        .long("Makes a cluster smaller, one member at a time. It can be repeated, and stops before it would cost the quorum.")
+        .lesson("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
     MEMBER_PROMOTE,
     MEMBER_REMOVE,

@@ -269,7 +269,8 @@ const authorization = () => token ? { Authorization: token } : {};
 // The caller of `post` and `ask` checks the address first.
 function post(base, path, body, signal) {
   const headers = { "Content-Type": "application/json", ...authorization() };
-  return request(base + path, { method: "POST", headers, body: JSON.stringify(body), signal });
+  // The query tells the member that this client knows that its certificate names no user here.
+  return request(`${base}${path}?dashboard`, { method: "POST", headers, body: JSON.stringify(body), signal });
 }
 async function ask(base, path, body) {
   const response = await post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS)), answer = await response.json();

@@ -1,0 +1,150 @@
+//! A running member's answer to one without data. Every member describes its cluster, and the leader adds the newcomer.
+
+use super::token::Token;
+use crate::config::{Config, InitialClusterState};
+use prost::Message;
+use quorate_member::backend::Backend;
+use quorate_member::board::CallError;
+use quorate_member::peer::{Admission, Transport};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::join_reply::State;
+use quorate_proto::quoratepb::{JoinReply, RunningCluster};
+use quorate_store::error::Error;
+use quorate_store::feature_level::FeatureLevel;
+use quorate_store::members::share_url;
+use quorate_store::store::EMPTY_SEED;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+struct Admitter {
+    backend: Backend,
+    peers: Transport,
+    token: Token,
+    /// Only a member that runs with `auto` itself lets the token change its cluster.
+    is_open: bool,
+    learners_max: u32,
+    /// The term in which members begin, before any election.
+    founding_term: u64,
+    /// Held while a member is added.
+    adding: Mutex<()>,
+}
+
+/// The peer port's service for members without data.
+pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport, founding_term: u64) -> Admission {
+    let admitter = Arc::new(Admitter {
+        backend,
+        peers,
+        token: Token::new(&config.initial_cluster_token),
+        is_open: config.initial_cluster_state == InitialClusterState::Auto,
+        learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
+        founding_term,
+        adding: Mutex::new(()),
+    });
+    Arc::new(move |body, has_certificate| {
+        let admitter = admitter.clone();
+        Box::pin(async move {
+            let (sender, request) = admitter.token.check(body, has_certificate)?;
+            let state = Some(State::Running(admitter.answer(sender, FeatureLevel(request.level)).await));
+            Ok(JoinReply { name: admitter.backend.identity().name.clone(), state }.encode_to_vec().into())
+        })
+    })
+}
+
+impl Admitter {
+    async fn answer(&self, sender: Member, level: FeatureLevel) -> RunningCluster {
+        let (admitted_id, refusal) = match self.add(sender, level).await {
+            Ok(id) => (id, String::new()),
+            Err(refusal) => (0, refusal),
+        };
+
+        let (identity, reader) = (self.backend.identity(), self.backend.reader());
+        RunningCluster {
+            cluster_id: identity.cluster_id,
+            member_id: identity.member_id,
+            members: reader.members(),
+            heard: self.peers.heard(),
+            // The status has the term 0 until the node has reported.
+            is_unelected: self.backend.status().term == self.founding_term,
+            is_seeded: reader.seed() > EMPTY_SEED,
+            admitted_id,
+            refusal,
+        }
+    }
+
+    /// Adds the sender as a learner, and returns its new id.
+    async fn add(&self, sender: Member, level: FeatureLevel) -> Result<u64, String> {
+        self.check_own_part()?;
+        let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
+        self.backend.read_barrier().await.map_err(|error| error.to_string())?;
+
+        let (table, cluster_level) = (self.backend.reader().membership(), self.backend.reader().feature_level());
+        if level < cluster_level {
+            return Err(cluster_level.requirement());
+        }
+
+        // The process draws its id, so that a repeated question gets the same answer. A member that was added by hand has one already.
+        let mut arrival = sender;
+        while arrival.id == 0 || table.is_removed(arrival.id) {
+            arrival.id = arrival.id.wrapping_add(1);
+        }
+        let heard = self.peers.heard();
+        let is_awaited = |member: &&Member| {
+            (member.id == arrival.id || member.name.is_empty())
+                && share_url(member, &arrival)
+                && !heard.contains(&member.id)
+        };
+        if let Some(awaited) = table.iter().find(is_awaited) {
+            return Ok(awaited.id);
+        }
+
+        let step =
+            table.step_for(&arrival, self.learners_max, cluster_level).map_err(|conflict| conflict.to_string())?;
+        if let Some(id) = step.predecessors.iter().find(|&&id| self.answers(id)) {
+            return Err(format!(
+                "member {id:x} has this name and still answers: stop it, or give this member another --name"
+            ));
+        }
+
+        for change in step.changes {
+            self.backend.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
+                CallError::Store(Error::TooManyLearners) => {
+                    "another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)".to_owned()
+                }
+                error => error.to_string(),
+            })?;
+        }
+        let predecessors: Vec<String> = step.predecessors.iter().map(|id| format!("{id:x}")).collect();
+        tracing::info!(
+            name = arrival.name,
+            "added-peer-id" = format!("{:x}", arrival.id),
+            "replaced-peer-ids" = predecessors.join(","),
+            "added a member that asked for a place"
+        );
+        Ok(arrival.id)
+    }
+
+    fn check_own_part(&self) -> Result<(), &'static str> {
+        let status = self.backend.status();
+        if status.leader == 0 {
+            Err(
+                "it has data, but no leader: start the other members. If most of them have lost their data, see \"The majority is \
+                 lost\" in the manual",
+            )
+        } else if status.leader != status.id {
+            Err("it is a follower")
+        } else if !self.is_open {
+            Err(
+                "it leads, but runs without --initial-cluster-state=auto: give all members that flag, or use `quorate ctl member add`",
+            )
+        } else {
+            Ok(())
+        }
+    }
+
+    fn answers(&self, id: u64) -> bool {
+        let is_connected =
+            self.peers.link(id).is_some_and(|link| link.active_since().is_some() || link.was_heard_lately());
+        id == self.backend.identity().member_id || is_connected
+    }
+}

@@ -1,0 +1,226 @@
+//! What a member without data knows of the others, and whether it may found a cluster.
+//!
+//! A founder takes its id of `--initial-cluster`. That is safe only if no vote or acknowledgement was given under this id, so every
+//! member must have said that it is empty, or that it has seen no election. Each such word was given after this process started,
+//! and this process has not voted since. So the word stays good, even if that member founds the cluster a moment later.
+//!
+//! Members count only words that they exchange. Then a member that founds leaves no other one without its word.
+
+use super::Place;
+use crate::join::Beginning;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::join_reply::State;
+use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
+use quorate_store::members::share_url;
+
+/// The most members that are asked. Beyond that no cluster is founded.
+const OTHERS_MAX: usize = 64;
+
+/// What to do now.
+#[derive(Debug, PartialEq)]
+pub(super) enum Verdict {
+    Begin(Place),
+    Wait,
+}
+
+/// The newest thing that is known of a member.
+enum Word {
+    /// Nothing that counts, and why.
+    None(String),
+    Empty,
+    /// It is a first member that has begun, and has seen no election.
+    Unelected {
+        is_seeded: bool,
+    },
+    Running(RunningCluster),
+}
+
+struct Other {
+    /// Only a first member has its id here.
+    member: Member,
+    word: Word,
+}
+
+pub(super) struct Census {
+    own: Member,
+    is_first: bool,
+    cluster_id: u64,
+    others: Vec<Other>,
+    /// This member's own reason against founding.
+    objection: Option<String>,
+    /// The place that a leader gave.
+    admission: Option<RunningCluster>,
+}
+
+impl Census {
+    pub(super) fn new(own: Member, first: Vec<Member>, cluster_id: u64) -> Self {
+        let is_first = first.iter().any(|member| member.name == own.name);
+        let others = first.into_iter().filter(|member| member.name != own.name).map(Other::new).collect();
+        let objection = Some("it listens for members that have data".to_owned());
+        Self { own, is_first, cluster_id, others, objection, admission: None }
+    }
+
+    /// How many members are to be asked. The number only grows.
+    pub(super) fn others(&self) -> usize {
+        self.others.len()
+    }
+
+    pub(super) fn urls(&self, index: usize) -> Vec<String> {
+        self.others[index].member.peer_ur_ls.clone()
+    }
+
+    pub(super) fn object(&mut self, objection: Option<String>) {
+        self.objection = objection;
+    }
+
+    /// This member's word, if it can give it.
+    pub(super) fn emptiness(&self) -> Option<Emptiness> {
+        let members = || self.others.iter().map(|other| other.member.clone()).collect();
+        self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: members() })
+    }
+
+    /// Answers another member without data.
+    pub(super) fn hear_question(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
+        let state =
+            self.emptiness().map_or_else(|| State::Waiting(self.objection.clone().unwrap_or_default()), State::Empty);
+        let index = self.others.iter().position(|other| other.is(sender));
+        if let (Some(index), Some(emptiness), State::Empty(_)) = (index, emptiness, &state) {
+            self.hear_emptiness(index, emptiness);
+        }
+        JoinReply { name: self.own.name.clone(), state: Some(state) }
+    }
+
+    /// A member with data has tried to connect to this one.
+    pub(super) fn hear_connection(&mut self, cluster_id: u64, urls: Vec<String>) {
+        if cluster_id == self.cluster_id {
+            self.learn([Member { peer_ur_ls: urls, ..Member::default() }]);
+        }
+    }
+
+    /// `is_mutual`: the question carried this member's own word.
+    pub(super) fn hear_reply(&mut self, index: usize, is_mutual: bool, reply: Result<JoinReply, String>) {
+        let Other { member, word } = &mut self.others[index];
+        let (name, state) = match reply {
+            Ok(JoinReply { name, state: Some(state) }) => (name, state),
+            // Silence takes no word back, but it ends the hope for a place from that member.
+            Ok(_) | Err(_) if matches!(word, Word::Empty | Word::Unelected { .. }) => return,
+            Ok(_) => return *word = Word::None("its answer is not understood".to_owned()),
+            Err(failure) => return *word = Word::None(failure),
+        };
+        let is_meant = member.id == 0 || member.name == name;
+
+        match state {
+            State::Running(cluster) if cluster.admitted_id != 0 => self.admission = Some(cluster),
+            State::Running(cluster) => {
+                let is_founder =
+                    cluster.is_unelected && cluster.cluster_id == self.cluster_id && cluster.member_id == member.id;
+                let members = cluster.members.clone();
+                *word =
+                    if is_founder { Word::Unelected { is_seeded: cluster.is_seeded } } else { Word::Running(cluster) };
+                self.learn(members);
+            }
+            _ if !is_meant => *word = Word::None(format!("the member there is named {name:?}")),
+            State::Empty(emptiness) if is_mutual => self.hear_emptiness(index, emptiness),
+            State::Empty(_) => *word = Word::None("it has no data either".to_owned()),
+            State::Waiting(reason) => *word = Word::None(format!("it has no data either, and waits: {reason}")),
+        }
+    }
+
+    fn hear_emptiness(&mut self, index: usize, emptiness: Emptiness) {
+        let Other { member, word } = &mut self.others[index];
+        *word = if member.id == 0 || emptiness.cluster_id == self.cluster_id {
+            Word::Empty
+        } else {
+            Word::None("it has no data either, but another --initial-cluster or --initial-cluster-token".to_owned())
+        };
+        self.learn(emptiness.members);
+    }
+
+    /// Members that the flags do not name may have data, too.
+    fn learn(&mut self, members: impl IntoIterator<Item = Member>) {
+        for member in members {
+            let is_known =
+                share_url(&self.own, &member) || self.others.iter().any(|other| share_url(&other.member, &member));
+            if !is_known && !member.peer_ur_ls.is_empty() && self.others.len() < OTHERS_MAX {
+                self.others.push(Other::new(Member { id: 0, ..member }));
+            }
+        }
+    }
+
+    fn running(&self) -> impl Iterator<Item = &RunningCluster> {
+        self.others
+            .iter()
+            .filter_map(|other| if let Word::Running(cluster) = &other.word { Some(cluster) } else { None })
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let added = |cluster: &RunningCluster, member_id| {
+            Verdict::Begin(Place::Added { cluster_id: cluster.cluster_id, member_id, members: cluster.members.clone() })
+        };
+        if let Some(cluster) = &self.admission {
+            return added(cluster, cluster.admitted_id);
+        }
+
+        // An operator has added this member by hand, and it has not run. The quorum may need it, so it cannot wait for a leader.
+        let has_run = |id| {
+            self.running().any(|cluster| {
+                cluster.heard.contains(&id)
+                    || cluster.members.iter().any(|member| member.id == id && !member.name.is_empty())
+            })
+        };
+        let is_awaited = |member: &&Member| share_url(member, &self.own) && !has_run(member.id);
+        if let Some((cluster, awaited)) =
+            self.running().find_map(|cluster| Some((cluster, cluster.members.iter().find(is_awaited)?)))
+        {
+            return added(cluster, awaited.id);
+        }
+
+        let words = || self.others.iter().map(|other| &other.word);
+        let are_all_empty = words().all(|word| matches!(word, Word::Empty | Word::Unelected { .. }));
+        if !self.is_first || !are_all_empty || self.others.len() >= OTHERS_MAX {
+            Verdict::Wait
+        } else if words().any(|word| matches!(word, Word::Unelected { is_seeded: true })) {
+            Verdict::Begin(Place::Founder(Beginning::FromSnapshot))
+        } else if self.objection.is_none() {
+            Verdict::Begin(Place::Founder(Beginning::Empty))
+        } else {
+            Verdict::Wait
+        }
+    }
+
+    /// What this member waits for.
+    pub(super) fn reason(&self) -> String {
+        let states = self.others.iter().filter_map(|Other { member, word }| {
+            let state = match word {
+                Word::None(reason) => reason,
+                Word::Running(cluster) => &cluster.refusal,
+                Word::Empty | Word::Unelected { .. } => "it has no data either",
+            };
+            let is_shown = !matches!(word, Word::Empty | Word::Unelected { .. }) || self.running().next().is_some();
+            is_shown.then(|| format!("{}={}: {state}", member.name, member.peer_ur_ls.join(",")))
+        });
+
+        let goal = match &self.objection {
+            _ if self.running().next().is_some() => "a cluster exists, and its leader must add this member",
+            _ if !self.is_first => {
+                "--initial-cluster does not name this member, so it can only join a cluster that runs"
+            }
+            Some(objection) => objection,
+            None => "a cluster is founded only when all members say that they have no data",
+        };
+        std::iter::once(goal.to_owned()).chain(states).collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl Other {
+    fn new(member: Member) -> Self {
+        Self { member, word: Word::None("no answer yet".to_owned()) }
+    }
+
+    fn is(&self, sender: &Member) -> bool {
+        if self.member.id == 0 { share_url(&self.member, sender) } else { self.member.name == sender.name }
+    }
+}
+
+#[cfg(test)]
+mod tests;

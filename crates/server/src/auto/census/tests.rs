@@ -1,0 +1,113 @@
+//! The words that let a member found a cluster, and those that do not.
+
+use super::*;
+
+const CLUSTER: u64 = 7;
+const FOUNDS: Verdict = Verdict::Begin(Place::Founder(Beginning::Empty));
+
+fn member(id: u64) -> Member {
+    Member { id, name: format!("m{id}"), peer_ur_ls: vec![format!("http://m{id}:2380")], ..Member::default() }
+}
+
+/// The census of one of three first members, after its time of listening.
+fn census(id: u64) -> Census {
+    let mut census = Census::new(Member { id: 0, ..member(id) }, (1..=3).map(member).collect(), CLUSTER);
+    census.object(None);
+    census
+}
+
+fn exchange(asker: &mut Census, asked: &mut Census) {
+    let index = asker.others.iter().position(|other| other.is(&asked.own)).unwrap();
+    let emptiness = asker.emptiness();
+    let reply = asked.hear_question(&asker.own, emptiness.clone());
+    asker.hear_reply(index, emptiness.is_some(), Ok(reply));
+}
+
+fn running(id: u64, change: impl FnOnce(&mut RunningCluster)) -> Result<JoinReply, String> {
+    let mut cluster = RunningCluster {
+        cluster_id: CLUSTER,
+        member_id: id,
+        members: (1..=3).map(member).collect(),
+        ..RunningCluster::default()
+    };
+    change(&mut cluster);
+    Ok(JoinReply { name: format!("m{id}"), state: Some(State::Running(cluster)) })
+}
+
+#[test]
+fn all_must_be_empty_and_a_member_that_only_answers_founds_too() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    exchange(&mut one, &mut two);
+    one.hear_reply(1, true, Err("no answer".to_owned()));
+    assert_eq!(one.verdict(), Verdict::Wait);
+    assert!(one.reason().ends_with("m3=http://m3:2380: no answer"), "{}", one.reason());
+
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert_eq!([one, two, three].map(|census| census.verdict()), [FOUNDS; 3]);
+}
+
+#[test]
+fn an_objection_of_one_member_stops_all() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    three.object(Some("a backup".to_owned()));
+    exchange(&mut one, &mut two);
+    for other in [&mut one, &mut two] {
+        exchange(other, &mut three);
+        exchange(&mut three, other);
+    }
+    assert!(one.reason().ends_with("waits: a backup"));
+    assert!([one, two, three].iter().all(|census| census.verdict() == Verdict::Wait));
+}
+
+#[test]
+fn empty_members_do_not_outvote_one_that_has_data() {
+    let [mut one, mut two] = [1, 2].map(census);
+    exchange(&mut one, &mut two);
+    one.hear_reply(1, true, running(3, |_| {}));
+    assert_eq!(one.verdict(), Verdict::Wait);
+    one.hear_reply(1, true, Err("no answer".to_owned()));
+    assert_eq!(one.verdict(), Verdict::Wait);
+
+    one.hear_reply(1, true, running(3, |cluster| cluster.is_unelected = true));
+    assert_eq!(one.verdict(), FOUNDS);
+    one.hear_reply(1, true, running(3, |cluster| (cluster.is_unelected, cluster.is_seeded) = (true, true)));
+    assert_eq!(one.verdict(), Verdict::Begin(Place::Founder(Beginning::FromSnapshot)));
+}
+
+#[test]
+fn a_member_that_connected_to_one_of_them_stops_all() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    one.hear_connection(CLUSTER + 1, member(5).peer_ur_ls);
+    assert_eq!(one.others(), 2);
+    one.hear_connection(CLUSTER, member(4).peer_ur_ls);
+    exchange(&mut two, &mut one);
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert!([one, two, three].iter().all(|census| census.verdict() == Verdict::Wait));
+}
+
+#[test]
+fn members_with_other_settings_found_nothing() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    three.cluster_id += 1;
+    exchange(&mut one, &mut two);
+    exchange(&mut one, &mut three);
+    assert_eq!(one.verdict(), Verdict::Wait);
+
+    let mut fourth = census(4);
+    for other in [&mut one, &mut two, &mut census(3)] {
+        exchange(&mut fourth, other);
+    }
+    assert_eq!(fourth.verdict(), Verdict::Wait);
+}
+
+#[test]
+fn a_member_that_was_added_by_hand_takes_its_id_unless_it_has_run() {
+    let added = |cluster: &mut RunningCluster| cluster.members.push(Member { name: String::new(), ..member(4) });
+    let mut fourth = census(4);
+    fourth.hear_reply(0, true, running(1, added));
+    assert!(matches!(fourth.verdict(), Verdict::Begin(Place::Added { member_id: 4, .. })));
+    fourth.hear_reply(1, true, running(2, |cluster| cluster.heard.push(4)));
+    assert_eq!(fourth.verdict(), Verdict::Wait);
+}

@@ -1,0 +1,199 @@
+//! `--initial-cluster-state=auto`: a member without data asks the others whether to found a cluster or to join one.
+//!
+//! It asks every member that it knows of, round after round, and answers their questions meanwhile (`waiting`). `census` decides on
+//! founding. A running cluster's leader gives it a place under a new id (`admit`).
+
+mod admit;
+mod census;
+mod token;
+mod waiting;
+
+pub(crate) use admit::admission;
+pub(crate) use token::Token;
+
+use crate::backup::holds_cluster;
+use crate::config::Config;
+use crate::join::Beginning;
+use census::{Census, Verdict};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::{Request, StatusCode};
+use http_body_util::Full;
+use parking_lot::Mutex;
+use prost::Message;
+use quorate_member::peer::{JOIN_PATH, ask};
+use quorate_net::listen::Listener;
+use quorate_net::thread::work_behind;
+use quorate_net::tls::TlsDialer;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{JoinReply, JoinRequest};
+use quorate_store::feature_level::FeatureLevel;
+use quorate_text::urls::parse as parse_url;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Members that the flags do not name connect twice a second. A member listens for so long before it believes that there are none.
+const LISTENING: Duration = Duration::from_secs(2);
+/// The pause between two rounds of questions.
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// How long a member may take to answer. A leader commits a change first.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before the backup is listed again.
+const BACKUP_PAUSE: Duration = Duration::from_secs(5);
+/// The least and the most time between two lines about the wait.
+const LOG_PAUSE_MIN: Duration = Duration::from_secs(1);
+const LOG_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// How a member without data begins.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Place {
+    /// As one of the first members of a new cluster.
+    Founder(Beginning),
+    /// As a member that a running cluster has added.
+    Added { cluster_id: u64, member_id: u64, members: Vec<Member> },
+}
+
+/// The ports on which a member answers while it waits.
+pub(crate) struct Ports {
+    pub(crate) peers: Vec<Listener>,
+    pub(crate) metrics: Vec<Listener>,
+}
+
+/// Waits for a place, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
+pub(crate) async fn find_place(
+    config: &Config,
+    first: Vec<Member>,
+    cluster_id: u64,
+    ports: Ports,
+    dialer: &TlsDialer,
+) -> Place {
+    let own = Member {
+        id: rand::random(),
+        name: config.name.clone(),
+        peer_ur_ls: config.initial_advertise_peer_urls.clone(),
+        ..Member::default()
+    };
+    let token = Token::new(&config.initial_cluster_token);
+    let request = JoinRequest {
+        proof: token.prove(&own),
+        member: Some(own.clone()),
+        level: FeatureLevel::NEWEST.0,
+        emptiness: None,
+    };
+    let census = Arc::new(Mutex::new(Census::new(own, first, cluster_id)));
+
+    let server = waiting::Server::start(ports, census.clone(), token.clone());
+    let place = tokio::select! {
+        place = ask_all(&census, &request, dialer) => place,
+        never = clear_founding(&census, &config.backup.to, cluster_id, token.hash()) => never,
+        never = log_wait(&census) => never,
+    };
+    server.stop().await;
+    crate::service::tell_status("");
+    place
+}
+
+/// Asks each member again and again. A member that hangs delays no question to another.
+async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDialer) -> Place {
+    let ask_one = async |index: usize, pause: Duration| {
+        sleep(pause).await;
+        let (urls, emptiness) = {
+            let census = census.lock();
+            (census.urls(index), census.emptiness())
+        };
+        let is_mutual = emptiness.is_some();
+        (index, is_mutual, question(&urls, JoinRequest { emptiness, ..request.clone() }, dialer).await)
+    };
+
+    let mut questions = FuturesUnordered::new();
+    loop {
+        let (verdict, known) = {
+            let census = census.lock();
+            (census.verdict(), census.others())
+        };
+        if let Verdict::Begin(place) = verdict {
+            return place;
+        }
+
+        // Each member has one question under way, so those beyond their number are new.
+        questions.extend((questions.len()..known).map(|index| ask_one(index, Duration::ZERO)));
+        tokio::select! {
+            Some((index, is_mutual, reply)) = questions.next() => {
+                census.lock().hear_reply(index, is_mutual, reply);
+                questions.push(ask_one(index, ROUND_PAUSE));
+            }
+            () = sleep(ROUND_PAUSE) => {}
+        }
+    }
+}
+
+/// The reply at the first URL that gives one, or what went wrong at the last.
+async fn question(urls: &[String], request: JoinRequest, dialer: &TlsDialer) -> Result<JoinReply, String> {
+    let mut failure = "it has no usable peer URL".to_owned();
+    for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
+        let post = Request::post(JOIN_PATH).body(Full::from(request.encode_to_vec())).expect("a path of this program");
+        failure = match ask(&address, post, dialer, ANSWER_TIMEOUT).await {
+            Ok(answer) if answer.status == StatusCode::OK => match JoinReply::decode(answer.body) {
+                Ok(reply) => return Ok(reply),
+                Err(_) => "what answers there is no peer port of Quorate".to_owned(),
+            },
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
+                String::from_utf8_lossy(&answer.body).trim().to_owned()
+            }
+            Ok(answer) => format!("it answers {}, and is no running member of Quorate 0.3 or later", answer.status),
+            Err(error) => format!("no answer ({error})"),
+        };
+    }
+    Err(failure)
+}
+
+/// Lets the census found a cluster once the time of listening is over and the backup is known not to hold this cluster.
+async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, token_hash: u64) -> Place {
+    let listened = Instant::now() + LISTENING;
+    while let Some(objection) = backup_objection(backup, cluster_id, token_hash).await {
+        census.lock().object(Some(objection));
+        sleep(BACKUP_PAUSE).await;
+    }
+
+    tokio::time::sleep_until(listened).await;
+    census.lock().object(None);
+    std::future::pending().await
+}
+
+async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Option<String> {
+    if place.is_empty() {
+        return None;
+    }
+
+    let url = place.to_owned();
+    let listing = match work_behind("backup", move || holds_cluster(&url, cluster_id, token_hash)) {
+        Ok(listing) => listing.await.unwrap_or_else(|error| Err(error.to_string())),
+        Err(error) => Err(error.to_string()),
+    };
+    match listing {
+        Ok(false) => None,
+        Ok(true) => Some(format!(
+            "the backup in {place} holds this cluster's data. Restore it on one member with `quorate backup restore`, and the others \
+             join. To begin empty, name another place in --quorate-backup-to"
+        )),
+        Err(error) => {
+            Some(format!("the backup in {place} may hold this cluster's data, and cannot be listed: {error}"))
+        }
+    }
+}
+
+/// Logs what the member waits for: soon after it changes, and now and then.
+async fn log_wait(census: &Mutex<Census>) -> Place {
+    let (mut logged, mut logged_at) = (String::new(), Instant::now());
+    sleep(LISTENING).await;
+    loop {
+        sleep(LOG_PAUSE_MIN).await;
+        let reason = census.lock().reason();
+        if reason != logged || logged_at.elapsed() >= LOG_PAUSE_MAX {
+            tracing::warn!(reason, "this member has no data, and waits for a place in its cluster");
+            crate::service::tell_status(&reason);
+            (logged, logged_at) = (reason, Instant::now());
+        }
+    }
+}

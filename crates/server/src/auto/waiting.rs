@@ -1,0 +1,121 @@
+//! The ports of a member that waits for its place: questions of other members on the peer port, and probes on the metrics port.
+
+use super::Ports;
+use super::census::Census;
+use super::token::Token;
+use http::header::HeaderValue;
+use http::{HeaderMap, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use prost::Message;
+use quorate_member::peer::{CLUSTER_HEADER, JOIN_PATH, URLS_HEADER, read_question};
+use quorate_net::client_threads::ClientThreads;
+use quorate_net::connection::{self, ConnectionSettings};
+use quorate_net::grpc::body::ReplyBody;
+use quorate_net::listen::{Listener, accept_all};
+use quorate_net::load::Loads;
+use quorate_net::reply::{content, refusal};
+use quorate_net::tls::Accepted;
+use quorate_text::urls::parse as parse_url;
+use std::sync::Arc;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+
+/// The most connections to one port.
+const CONNECTIONS_MAX: usize = 256;
+
+/// Serves the ports until it is stopped.
+pub(super) struct Server {
+    stop: watch::Sender<bool>,
+    listeners: JoinSet<()>,
+}
+
+struct Shared {
+    census: Arc<Mutex<Census>>,
+    token: Token,
+    stopped: watch::Receiver<bool>,
+}
+
+#[derive(Clone, Copy)]
+enum Port {
+    Peer,
+    Metrics,
+}
+
+impl Server {
+    pub(super) fn start(ports: Ports, census: Arc<Mutex<Census>>, token: Token) -> Self {
+        let (stop, stopped) = watch::channel(false);
+        let shared = Arc::new(Shared { census, token, stopped });
+
+        let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
+        let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
+        Self { stop, listeners: peers.chain(metrics).collect() }
+    }
+
+    /// Returns when the ports are free for the member itself.
+    pub(super) async fn stop(mut self) {
+        self.stop.send_replace(true);
+        self.listeners.shutdown().await;
+    }
+}
+
+async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
+    let (stopped, loads) = (shared.stopped.clone(), Loads::new());
+    let serve = move |accepted: Accepted| {
+        let (shared, loads) = (shared.clone(), loads.clone());
+        async move {
+            let (stopped, has_certificate) = (shared.stopped.clone(), accepted.stream.has_certificate());
+            let answer = move |request, _| answer(shared.clone(), port, has_certificate, request);
+            // A broken connection is its client's own matter.
+            let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
+        }
+    };
+    accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::only_this(), stopped, serve).await;
+}
+
+async fn answer(
+    shared: Arc<Shared>,
+    port: Port,
+    has_certificate: bool,
+    request: Request<Incoming>,
+) -> Response<ReplyBody> {
+    let unavailable = |text: String| refusal(StatusCode::SERVICE_UNAVAILABLE, text);
+    match (port, request.uri().path()) {
+        (Port::Peer, JOIN_PATH) => match answer_question(&shared, has_certificate, request).await {
+            Ok(reply) => content(HeaderValue::from_static("application/x-protobuf"), reply),
+            Err((status, reason)) => refusal(status, reason),
+        },
+        (Port::Peer, _) => {
+            if let Some((cluster_id, urls)) = sender_of(request.headers()) {
+                shared.census.lock().hear_connection(cluster_id, urls);
+            }
+            unavailable("the member at this address has no data, and waits for a place in its cluster\n".to_owned())
+        }
+        // A restart would not end the wait.
+        (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
+        (Port::Metrics, _) => {
+            unavailable(format!("this member has no data, and waits: {}\n", shared.census.lock().reason()))
+        }
+    }
+}
+
+async fn answer_question(
+    shared: &Shared,
+    has_certificate: bool,
+    request: Request<Incoming>,
+) -> Result<Vec<u8>, (StatusCode, String)> {
+    let (sender, request) = shared.token.check(read_question(request).await?, has_certificate)?;
+
+    // The body may have taken so long that this member has begun meanwhile, and is not empty.
+    if *shared.stopped.borrow() {
+        return Err((StatusCode::SERVICE_UNAVAILABLE, "the member is starting".to_owned()));
+    }
+    Ok(shared.census.lock().hear_question(&sender, request.emptiness).encode_to_vec())
+}
+
+/// The cluster and the peer URLs of a running member that connects.
+fn sender_of(headers: &HeaderMap) -> Option<(u64, Vec<String>)> {
+    let header = |name: &str| headers.get(name)?.to_str().ok();
+    let urls = header(URLS_HEADER)?.split(',').filter(|url| parse_url(url).is_ok()).map(str::to_owned).collect();
+    Some((u64::from_str_radix(header(CLUSTER_HEADER)?, 16).ok()?, urls))
+}

@@ -1,0 +1,79 @@
+//! Members lose their folders while faults strike, and come back with `--initial-cluster-state=auto`.
+//!
+//! A machine without its folder is a new machine here, with the name and the URL of the old one. Its questions reach a member that
+//! takes itself for the leader, which plans by its own table, however old that is.
+
+use super::member::End;
+use super::operator::OPERATOR;
+use super::{Event, Phase, World};
+use crate::history::Request;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_testing::Loss;
+
+/// The pause between two questions of a member without data, us.
+const QUESTION_PAUSE_US: u64 = 30_000;
+
+impl World {
+    /// A member loses its folder, unless that would take the quorum for good.
+    pub(super) fn lose_folder(&mut self) {
+        if self.phase != Phase::Chaos {
+            return;
+        }
+        let after_us = self.operator_random.duration_us(2 * self.scenario.fault_every_us);
+        self.after(after_us, Event::LoseFolder);
+
+        let member = self.operator_random.below(self.machines.len() as u64) as usize;
+        let id = member as u64 + 1;
+        let without_vote =
+            self.arrivals.iter().filter(|arrival| arrival.id != id && !self.has_vote(arrival.id)).count();
+        if self.machines[member].condemned || 2 * (without_vote + 1) >= self.scenario.members {
+            return;
+        }
+        let Some(successor) = self.add_machine() else { return };
+
+        self.trace.note(self.now_us, "lost folder", &[id, successor.id]);
+        self.counts.lost_folders += 1;
+        self.end(member, End::Killed(Loss::Nothing));
+        self.machines[member].condemned = true;
+
+        match self.arrivals.iter_mut().find(|arrival| arrival.id == id) {
+            Some(arrival) => arrival.id = successor.id,
+            None => {
+                let peer_ur_ls = vec![self.machines[member].address.clone()];
+                self.arrivals.push(Member { name: format!("m{id}"), peer_ur_ls, ..successor });
+            }
+        }
+        self.after(0, Event::AskForPlace { member: successor.id as usize - 1 });
+    }
+
+    /// A machine without data asks until the log has added it.
+    pub(super) fn ask_for_place(&mut self, member: usize) {
+        let Some(arrival) = self.arrivals.iter().find(|arrival| arrival.id == member as u64 + 1).cloned() else {
+            return;
+        };
+        if self.belongs(member) {
+            return;
+        }
+        self.after(QUESTION_PAUSE_US, Event::AskForPlace { member });
+
+        let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
+        let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
+        let reader = &self.process(leader).reader;
+        let Ok(step) = reader.membership().step_for(&arrival, 1, reader.feature_level()) else { return };
+        if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].condemned) {
+            let change = step.changes.into_iter().next().expect("a step ends with an addition");
+            self.invoke(OPERATOR, leader, Request::Command(Operation::MemberChange(change)));
+        }
+    }
+
+    fn has_vote(&self, id: u64) -> bool {
+        !self.log.members().is_joint() && self.log.members().list().contains(&(id, false))
+    }
+
+    /// Whether every member that lost its folder has its vote back, and the cluster has its first size.
+    pub(super) fn are_all_back(&self) -> bool {
+        let has_its_size = self.log.members().list().len() == self.scenario.members;
+        self.arrivals.is_empty() || has_its_size && self.arrivals.iter().all(|arrival| self.has_vote(arrival.id))
+    }
+}

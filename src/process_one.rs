@@ -1,0 +1,33 @@
+//! Signals for the first process of a container. The kernel drops those that it has no handler for, so `docker stop` would wait.
+
+#![allow(unsafe_code, reason = "no safe interface can leave a signal to a handler that is installed later")]
+
+use libc::{SIG_DFL, SIGHUP, SIGINT, SIGQUIT, SIGTERM, c_int, sighandler_t};
+
+/// As process 1, ends on the signals that end any other process, unless the program handles them itself.
+pub(crate) fn end_on_signals() {
+    if std::process::id() != 1 {
+        return;
+    }
+    for signal in [SIGHUP, SIGINT, SIGQUIT, SIGTERM].into_iter().filter(|&signal| handler_of(signal) == SIG_DFL) {
+        // SAFETY: `end` calls only functions that are safe in a signal handler.
+        unsafe { libc::signal(signal, end as *const () as sighandler_t) };
+    }
+}
+
+extern "C" fn end(signal: c_int) {
+    // tokio's handler calls the one that it replaced.
+    if handler_of(signal) == end as *const () as sighandler_t {
+        // SAFETY: `_exit` runs no code of this process.
+        unsafe { libc::_exit(128 + signal) }
+    }
+}
+
+fn handler_of(signal: c_int) -> sighandler_t {
+    // SAFETY: zeros are a valid `sigaction`, and a call without a new action only writes the present one.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &raw mut action);
+        action.sa_sigaction
+    }
+}
