@@ -14,7 +14,8 @@ initial-advertise-peer-urls: http://localhost:2380
 
 # A cluster of three: the same on each member, but for its own name and addresses above.
 # initial-cluster: m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
-# initial-cluster-state: new
+# initial-cluster-state: auto
+# initial-cluster-token: A-SECRET
 
 # Bytes of data, history included, before writes that need more space are refused.
 # quota-backend-bytes: 2147483648

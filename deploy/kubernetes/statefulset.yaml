@@ -9,11 +9,11 @@
 # Traffic is not encrypted here, and every pod that reaches the client port may read and write. For TLS:
 #   1. Make a certificate for each pod:
 #      certificates/make.sh pki quorate-0=quorate-0.quorate-peers.NAMESPACE.svc,quorate.NAMESPACE.svc ...
-#   2. Mount the files from a Secret, and name them by the flags that docs/operations.md lists under "TLS".
+#   2. Mount the files from a Secret, and name them by the flags that docs/security.md lists.
 #   3. Change the URLs of ports 2379 and 2380 to `https`. The probes need no certificate: they use port 2381.
 #
-# The members are fixed by `--initial-cluster`: do not change `replicas` alone. If a member has lost its volume, it does
-# not start again as an empty one: replace it with `quorate ctl member replace`.
+# The members are fixed by `--initial-cluster`: do not change `replicas` alone. A member that has lost its volume
+# joins again by itself. The chart in ../helm does all this, and can grow and shrink.
 apiVersion: v1
 kind: Service
 metadata:
@@ -124,7 +124,7 @@ spec:
               quorate-0=http://quorate-0.quorate-peers.$(POD_NAMESPACE).svc:2380,\
               quorate-1=http://quorate-1.quorate-peers.$(POD_NAMESPACE).svc:2380,\
               quorate-2=http://quorate-2.quorate-peers.$(POD_NAMESPACE).svc:2380"
-            - --initial-cluster-state=new
+            - --initial-cluster-state=auto
             - --initial-cluster-token=$(POD_NAMESPACE)/quorate
             - --quota-backend-bytes=2147483648
             - --auto-compaction-mode=periodic

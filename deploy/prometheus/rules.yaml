@@ -26,7 +26,7 @@ groups:
           summary: '{{ $labels.job }}: half of the members or more do not answer'
           description: >-
             The cluster takes no writes. Start the members that are down. If most of them are gone for good, see "The
-            majority is gone for good" in docs/operations.md.
+            majority is lost" in docs/operations.md.
 
       - alert: QuorateNoLeader
         expr: 'etcd_server_has_leader{job=~"quorate.*"} == 0'
@@ -171,7 +171,7 @@ groups:
           description: >-
             NOSPACE: the quota is used up and writes are refused; delete keys and compact. CORRUPT: the member repairs
             its data from the others; if `quorate ctl alarm list` names member 0, no majority agrees and the cluster
-            refuses all writes: see "When a member's data goes wrong" in docs/operations.md.
+            refuses all writes: see "Damaged data" in docs/operations.md.
 
       - alert: QuorateQuarantined
         expr: 'quorate_quarantined{job=~"quorate.*"} == 1'

@@ -389,3 +389,13 @@ def test_kubeadm_uses_the_files_of_the_client(cluster: Cluster) -> None:
     assert [urllib.parse.urlsplit(endpoint).scheme for endpoint in external["endpoints"]] == ["https"] * 3
     files = {pathlib.Path(external[key]).name for key in ("caFile", "certFile", "keyFile")}
     assert files == {path.name for path in (cluster.pki / "client").iterdir()}
+
+
+def test_alerts_name_headings_that_exist() -> None:
+    """Each heading that a description names is in its page."""
+    groups = yaml.safe_load((DEPLOY / "prometheus/rules.yaml").read_text())["groups"]
+    descriptions = " ".join(rule["annotations"]["description"] for group in groups for rule in group["rules"])
+    named = re.findall(r'"([^"]+)" in (docs/[\w-]+\.md)', descriptions)
+    assert named
+    for heading, page in named:
+        assert f"# {heading}\n" in (DEPLOY.parent / page).read_text(), heading

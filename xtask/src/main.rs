@@ -19,7 +19,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test           every test for which this machine has the programs; the others are named with what to install
   test --quick   the workspace's own tests only
   ci             test, then ci-lints
-  ci-lints       rustfmt, clippy and tidy
+  ci-lints       formatters, linters, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
   test-clients   the published clients and the recipes, against the programs in target/test-bin
   missing        Debian's packages that the tests need and this machine lacks

@@ -128,7 +128,7 @@ pub(crate) fn lints() -> Result<Total> {
     // gofmt shows what it would change, and succeeds.
     let formatted = "gofmt -d tests; test -z \"$(gofmt -l tests)\"";
     total = total.and(check("gofmt", Command::new("sh").args(["-c", formatted]).current_dir(root()))?);
-    let scripts = "shellcheck packaging/build packaging/check packaging/debian/quorate.post* deploy/*/*.sh .ci/run";
+    let scripts = "shellcheck packaging/build packaging/check packaging/release packaging/debian/quorate.post* deploy/*/*.sh .ci/run";
     total = total.and(check("shellcheck", Command::new("sh").args(["-c", scripts]).current_dir(root()))?);
     let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
     total = total.and(check("clippy", cargo().args(clippy))?);
@@ -137,6 +137,17 @@ pub(crate) fn lints() -> Result<Total> {
     total = total.and(check("clippy of the rust client", rust_client("clippy").args(clippy))?);
     let clippy = ["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
     total = total.and(check("clippy of the recipes", recipes_of_rust("clippy").args(clippy))?);
+
+    let mut left_out = LeftOut::default();
+    if left_out.allows("workflows") {
+        total = total.and(check("actionlint", Command::new("actionlint").current_dir(root()))?);
+    }
+    // Advisories need the network, and change without a commit. The workflow checks them.
+    if left_out.allows("dependencies") {
+        total =
+            total.and(check("cargo deny", cargo().args(["deny", "--locked", "check", "bans", "licenses", "sources"]))?);
+    }
+    left_out.tell();
     Ok(total.and(tidy()?))
 }
 

@@ -26,6 +26,7 @@ const ROOT: Tool = Tool { name: "root's rights", package: "", is_there: || answe
 const OLD_CLIENT: Tool = command!("etcdctl", "etcd-client");
 const IP: Tool = command!("ip", "iproute2");
 const CURL: Tool = command!("curl", "curl");
+const OPENSSL: Tool = command!("openssl", "openssl");
 const VENV: Tool = Tool {
     name: "python3 with venv",
     package: "python3-venv",
@@ -46,10 +47,10 @@ const POSTGRES: Tool = Tool {
 const ALL: [Tool; 2] = [GO, OLD_CLIENT];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 13] = [
-    ("apiserver", &[command!("kube-apiserver", "")]),
+const PARTS: [(&str, &[Tool]); 16] = [
+    ("apiserver", &[ROOT, CURL, command!("kube-apiserver", ""), command!("helm", "")]),
     ("cluster", &[ROOT, IP]),
-    ("dashboard", &[command!("chromium", "chromium")]),
+    ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[command!("zsh", "zsh"), command!("fish", "fish")]),
     ("faults", &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("cc", "gcc")]),
     ("stories", &[ROOT, IP, CURL, command!("unshare", "util-linux")]),
@@ -60,7 +61,8 @@ const PARTS: [(&str, &[Tool]); 13] = [
     ("moments", &[command!("weed", "")]),
     ("node", &[command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
-    ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), command!("openssl", "openssl")]),
+    ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL]),
+    ("tls", &[OPENSSL]),
     (
         "packages for users",
         &[
@@ -71,14 +73,19 @@ const PARTS: [(&str, &[Tool]); 13] = [
             command!("mmdebstrap", "mmdebstrap"),
             command!("buildah", "buildah"),
             command!("systemd-analyze", "systemd"),
+            command!("systemd-nspawn", "systemd-container"),
+            command!("runc", "runc"),
+            command!("pgrep", "procps"),
             command!("nsenter", "util-linux"),
         ],
     ),
     ("scripts of shells", &[command!("shellcheck", "shellcheck")]),
+    ("workflows", &[command!("actionlint", "")]),
+    ("dependencies", &[command!("cargo-deny", "")]),
 ];
 
 /// Parts that need what Debian does not have: CI does without them where it cannot get it.
-const OPTIONAL: [&str; 3] = ["apiserver", "moments", "rolling upgrade"];
+const OPTIONAL: [&str; 5] = ["apiserver", "moments", "rolling upgrade", "workflows", "dependencies"];
 
 fn is_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();

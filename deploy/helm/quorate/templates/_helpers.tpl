@@ -1,0 +1,144 @@
+{{/* Names end in up to 11 more characters, and a StatefulSet's may have 52. */}}
+{{- define "quorate.name" -}}
+{{ ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) | trunc 50 | trimSuffix "-" }}
+{{- end }}
+
+{{/* The domain of the members' own names. */}}
+{{- define "quorate.domain" -}}
+{{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "quorate.scheme" -}}
+{{ ternary "https" "http" .Values.tls.enabled }}
+{{- end }}
+
+{{- define "quorate.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{- define "quorate.selector" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{- define "quorate.labels" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- define "quorate.tlsSecret" -}}
+{{ .Values.tls.secretName | default (printf "%s-tls" (include "quorate.name" .)) }}
+{{- end }}
+
+{{/* What members and jobs share. */}}
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end }}
+
+{{- define "quorate.container" -}}
+image: {{ include "quorate.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{/* A Secret with a new authority and its certificate, or the one that the release has. Takes root, name and hosts. */}}
+{{- define "quorate.certificate" -}}
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ .name }}
+  labels: {{- include "quorate.labels" .root | nindent 4 }}
+data:
+{{- with (lookup "v1" "Secret" .root.Release.Namespace .name).data }}
+  {{- toYaml . | nindent 2 }}
+{{- else }}
+  {{- $authority := genCA .name 3650 }}
+  {{- $certificate := genSignedCert .name nil .hosts 3650 $authority }}
+  ca.crt: {{ b64enc $authority.Cert }}
+  tls.crt: {{ b64enc $certificate.Cert }}
+  tls.key: {{ b64enc $certificate.Key }}
+{{- end }}
+{{- end }}
+
+{{/* A hook that runs `quorate ctl` as root. Takes root, name, hook and args. */}}
+{{- define "quorate.job" -}}
+{{- $values := .root.Values }}
+{{- $name := include "quorate.name" .root }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-{{ .name }}
+  labels: {{- include "quorate.labels" .root | nindent 4 }}
+  annotations:
+    helm.sh/hook: {{ .hook }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 6
+  template:
+    metadata:
+      labels: {{- include "quorate.labels" .root | nindent 8 }}
+    spec:
+      restartPolicy: Never
+      {{- include "quorate.pod" .root | nindent 6 }}
+      containers:
+        - name: {{ .name }}
+          {{- include "quorate.container" .root | nindent 10 }}
+          command: [quorate, ctl]
+          args: {{ toJson .args }}
+          env:
+            - name: ETCDCTL_ENDPOINTS
+              value: "
+                {{- range $number := until (int $values.replicas) }}
+                {{- if $number }},{{ end }}{{ include "quorate.scheme" $.root }}://{{ $name }}-{{ $number }}.{{ include "quorate.domain" $.root }}:2379
+                {{- end }}"
+            - {name: ETCDCTL_DIAL_TIMEOUT, value: 60s}
+            - {name: ETCDCTL_COMMAND_TIMEOUT, value: 60s}
+            {{- if $values.tls.enabled }}
+            - {name: ETCDCTL_CACERT, value: /etc/quorate/tls/ca.crt}
+            {{- end }}
+            {{- if $values.tls.requireClientCertificates }}
+            - {name: ETCDCTL_CERT, value: /etc/quorate/tls/tls.crt}
+            - {name: ETCDCTL_KEY, value: /etc/quorate/tls/tls.key}
+            {{- end }}
+            {{- if $values.auth.enabled }}
+            - {name: ETCDCTL_USER, value: root}
+            - name: ETCDCTL_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: {{ quote $values.auth.secretName }}, key: root}
+            {{- end }}
+          volumeMounts:
+            {{- if $values.tls.enabled }}
+            - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
+            {{- end }}
+            {{- if eq .name "users" }}
+            - {name: users, mountPath: /etc/quorate/users, readOnly: true}
+            - {name: passwords, mountPath: /etc/quorate/passwords, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- if $values.tls.enabled }}
+        - {name: tls, secret: {secretName: {{ include "quorate.tlsSecret" .root | quote }}}}
+        {{- end }}
+        {{- if eq .name "users" }}
+        - {name: users, configMap: {name: {{ $name }}}}
+        - {name: passwords, secret: {secretName: {{ quote $values.auth.secretName }}}}
+        {{- end }}
+{{- end }}

@@ -1,0 +1,43 @@
+{{- if lt (int .Values.replicas) 1 }}
+{{- fail "replicas must be 1 or more" }}
+{{- end }}
+{{- if and .Values.auth.enabled (not .Values.auth.secretName) }}
+{{- fail "auth.enabled needs auth.secretName: a Secret with the passwords" }}
+{{- end }}
+{{- if and .Values.auth.users (not .Values.auth.enabled) }}
+{{- fail "auth.users has no effect without auth.enabled" }}
+{{- end }}
+{{- if and .Values.tls.requireClientCertificates (not (and .Values.tls.enabled .Values.tls.secretName)) }}
+{{- fail "tls.requireClientCertificates needs tls.enabled and tls.secretName: clients need certificates of your own authority" }}
+{{- end }}
+{{- $name := include "quorate.name" . }}
+{{- $domain := include "quorate.domain" . }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" . | nindent 4 }}
+data:
+  # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
+  initial-cluster: "
+    {{- range $number := until (int .Values.replicas) }}
+    {{- if $number }},{{ end }}{{ $name }}-{{ $number }}=https://{{ $name }}-{{ $number }}.{{ $domain }}:2380
+    {{- end }}"
+  {{- if .Values.auth.enabled }}
+  {{- $users := dict }}
+  {{- range $user, $rights := merge (dict "root" dict) .Values.auth.users }}
+  {{- $_ := set $users $user (merge (dict "password-file" (printf "/etc/quorate/passwords/%s" $user)) ($rights | default dict)) }}
+  {{- end }}
+  users.json: {{ toJson $users | quote }}
+  {{- end }}
+{{- $members := list (printf "*.%s" $domain) (printf "*.%s.%s" $domain .Values.clusterDomain) }}
+{{- if not .Values.peerTls.secretName }}
+---
+{{ include "quorate.certificate" (dict "root" . "name" (printf "%s-peer-tls" $name) "hosts" $members) }}
+{{- end }}
+{{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $hosts := concat $members (list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)) }}
+---
+{{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts) }}
+{{- end }}

@@ -1,0 +1,151 @@
+{{- $name := include "quorate.name" . }}
+{{- $host := printf "$(POD_NAME).%s" (include "quorate.domain" .) }}
+{{- $scheme := include "quorate.scheme" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "quorate.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ int .Values.replicas }}
+  # The first members must start together. Updates still go pod by pod, and wait until each is ready.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{- include "quorate.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "quorate.selector" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          {{- if .Values.oneMemberPerNode }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "quorate.selector" . | nindent 18 }}
+          {{- end }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {{- include "quorate.selector" . | nindent 20 }}
+      containers:
+        - name: quorate
+          {{- include "quorate.container" . | nindent 10 }}
+          command: [quorate, server]
+          args:
+            - --name=$(POD_NAME)
+            - --data-dir=/data/{{ .Values.storage.folder }}
+            - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
+            - --advertise-client-urls={{ $scheme }}://{{ $host }}:2379
+            - --listen-peer-urls=https://0.0.0.0:2380
+            - --initial-advertise-peer-urls=https://{{ $host }}:2380
+            - --listen-metrics-urls=http://0.0.0.0:2381
+            - --initial-cluster=$(INITIAL_CLUSTER)
+            - --initial-cluster-state=auto
+            # The peer certificate guards the cluster. A token that a new installation has too lets it recognize its backup.
+            - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
+            - --peer-cert-file=/etc/quorate/peer-tls/tls.crt
+            - --peer-key-file=/etc/quorate/peer-tls/tls.key
+            - --peer-trusted-ca-file=/etc/quorate/peer-tls/ca.crt
+            - --peer-client-cert-auth
+            # A new pod's address has no name yet when it first connects.
+            - --peer-skip-client-san-verification
+            - --quota-backend-bytes={{ int64 .Values.quotaBytes }}
+            - --auto-compaction-retention={{ .Values.compactionRetention }}
+            {{- if .Values.tls.enabled }}
+            - --cert-file=/etc/quorate/tls/tls.crt
+            - --key-file=/etc/quorate/tls/tls.key
+            {{- end }}
+            {{- if .Values.tls.requireClientCertificates }}
+            - --trusted-ca-file=/etc/quorate/tls/ca.crt
+            - --client-cert-auth
+            {{- end }}
+            {{- with .Values.backup.url }}
+            - {{ printf "--quorate-backup-to=%s" . | quote }}
+            {{- end }}
+            {{- if .Values.backup.keySecret }}
+            - --quorate-backup-key-file=/etc/quorate/backup/key
+            {{- end }}
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: INITIAL_CLUSTER
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: initial-cluster}
+            # For `kubectl exec POD -- quorate ctl`.
+            - {name: ETCDCTL_ENDPOINTS, value: "{{ $scheme }}://{{ $host }}:2379"}
+            {{- if .Values.tls.enabled }}
+            - {name: ETCDCTL_CACERT, value: /etc/quorate/tls/ca.crt}
+            {{- end }}
+            {{- if .Values.tls.requireClientCertificates }}
+            - {name: ETCDCTL_CERT, value: /etc/quorate/tls/tls.crt}
+            - {name: ETCDCTL_KEY, value: /etc/quorate/tls/tls.key}
+            {{- end }}
+          {{- with .Values.backup.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # A member that waits for its cluster, repairs its data or has no quorum is alive: a restart would not help it.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 5
+            failureThreshold: 60
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 5
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: peer-tls, mountPath: /etc/quorate/peer-tls, readOnly: true}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.backup.keySecret }}
+            - {name: backup, mountPath: /etc/quorate/backup, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: peer-tls, secret: {secretName: {{ .Values.peerTls.secretName | default (printf "%s-peer-tls" $name) | quote }}}}
+        {{- if .Values.tls.enabled }}
+        - {name: tls, secret: {secretName: {{ include "quorate.tlsSecret" . | quote }}}}
+        {{- end }}
+        {{- with .Values.backup.keySecret }}
+        - {name: backup, secret: {secretName: {{ quote . }}}}
+        {{- end }}
+  # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

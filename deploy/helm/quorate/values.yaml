@@ -1,0 +1,82 @@
+# docs/helm.md explains the procedures.
+
+image:
+  # The image that packaging/build makes, in your registry.
+  repository: quorate
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of members. Change it only with `helm upgrade`, which removes the members that go.
+replicas: 3
+
+clusterDomain: cluster.local
+
+storage:
+  size: 10Gi
+  # Empty: the cluster's default.
+  className: ""
+  # The data folder in each volume. A restore makes another one.
+  folder: data
+
+quotaBytes: 2147483648
+# How much history is kept. "0" keeps all of it, for clients that compact by themselves.
+compactionRetention: 1h
+# More flags of `quorate server`.
+extraArgs: []
+
+# Members always use TLS among each other.
+peerTls:
+  # A Secret with ca.crt, tls.crt and tls.key, valid for *.NAME-peers.NAMESPACE.svc as server and client. Every certificate of
+  # this authority may join the cluster, so use it for nothing else. Empty: the chart makes one for ten years.
+  secretName: ""
+
+# TLS for clients.
+tls:
+  enabled: false
+  # As above, also valid for NAME.NAMESPACE.svc.
+  secretName: ""
+  # Clients must show a certificate of the Secret's authority. It needs secretName.
+  requireClientCertificates: false
+
+auth:
+  enabled: false
+  # A Secret with one key for each user, root included. The values are the passwords.
+  secretName: ""
+  # The prefixes that each user may use, for example `web: {readwrite: [web/], read: [config/]}`.
+  users: {}
+
+backup:
+  # For example s3://bucket/folder. Empty: no continuous backup.
+  url: ""
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+  # A Secret whose key `key` encrypts the backup.
+  keySecret: ""
+
+# For a cloud role instead of credentials.
+serviceAccountName: ""
+
+disruptionBudget:
+  enabled: true
+
+# A PodMonitor and the alert rules, for the Prometheus Operator.
+monitoring:
+  enabled: false
+  labels: {}
+
+# One member on each node. Turn it off only for a trial on fewer nodes.
+oneMemberPerNode: true
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+# There is no limit on the processor, because a throttled leader loses its leadership.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    memory: 6Gi
