@@ -69,8 +69,8 @@ pub(crate) fn suite(name: &str) -> Command {
     command
 }
 
-/// Builds everything.
-pub(crate) fn build(server: &Path) -> Result<()> {
+/// Builds the peers and these suites.
+pub(crate) fn build(server: &Path, suites: &[&str]) -> Result<()> {
     let bin = test_bin();
     std::fs::create_dir_all(&bin).with_context(|| format!("creating {}", bin.display()))?;
     for name in ["etcd", "etcdctl", "etcdutl", "quorate"] {
@@ -87,7 +87,7 @@ pub(crate) fn build(server: &Path) -> Result<()> {
     go(&["build", "-C", "peer/next", "-o", &output("etcd-next"), "go.etcd.io/etcd/server/v3"])?;
     go(&["build", "-C", "peer/next", "-o", &output("bbolt-peer"), "go.etcd.io/bbolt/cmd/bbolt"])?;
     go(&["vet", "-composites=false", "./..."])?;
-    for suite in SUITES {
+    for suite in suites {
         let program = output(&format!("{suite}.test"));
         run::required(
             Command::new("go").args(["test", "-vet=off", "-c", "-o", &program, "."]).current_dir(folder(suite)),

@@ -8,6 +8,7 @@ mod failures;
 mod go;
 mod last_release;
 mod run;
+mod slowest;
 mod steps;
 mod tidy;
 mod tools;
@@ -18,6 +19,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   test           every test for which this machine has the programs; the others are named with what to install
   test --quick   the workspace's own tests only
+  test PART [PATTERN]
+                 the tests of one crate (store) or Go suite (cluster) whose names match; go/backup names the suite
   ci             test, then ci-lints
   ci-lints       formatters, linters, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
@@ -31,6 +34,8 @@ fn main() -> ExitCode {
     let outcome = match arguments.as_slice() {
         ["test"] => steps::test(),
         ["test", "--quick"] => steps::test_quick(),
+        ["test", part] => steps::test_part(part, None),
+        ["test", part, pattern] => steps::test_part(part, Some(pattern)),
         ["ci"] => steps::test().and_then(|tests| steps::lints().map(|lints| tests.and(lints))),
         ["ci-lints"] => steps::lints(),
         ["tidy"] => steps::tidy(),
@@ -47,6 +52,8 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(total) => {
+            print!("{}", slowest::table("Slowest suites and checks", &total.suite_times));
+            print!("{}", slowest::table("Slowest tests", &total.test_times));
             for failure in &total.failures {
                 println!("\nFAILED {failure}");
             }

@@ -11,6 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use crate::failures;
+use crate::slowest::Timed;
 
 /// How many tests passed and failed. A program that fails without a report counts as one failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +22,9 @@ pub(crate) struct Total {
     pub(crate) left_out: usize,
     /// What the failed ones said, each under the name of its program.
     pub(crate) failures: Vec<String>,
+    pub(crate) suite_times: Vec<Timed>,
+    /// Only Go reports the time of each test.
+    pub(crate) test_times: Vec<Timed>,
 }
 
 impl Total {
@@ -30,12 +34,14 @@ impl Total {
         self.failed += other.failed;
         self.left_out += other.left_out;
         self.failures.extend(other.failures);
+        self.suite_times.extend(other.suite_times);
+        self.test_times.extend(other.test_times);
         self
     }
 
     /// So many of each, with nothing to repeat.
     fn of(passed: u64, failed: u64) -> Self {
-        Self { passed, failed, left_out: 0, failures: Vec::new() }
+        Self { passed, failed, ..Self::default() }
     }
 
     /// One check that has no report of its own.
@@ -122,8 +128,7 @@ pub(crate) fn check(name: &str, command: &mut Command) -> Result<Total> {
     if !status.success() {
         total.failures.push(format!("{name}: its output is above"));
     }
-    conclude(name, &total, started);
-    Ok(total)
+    Ok(conclude(name, total, started))
 }
 
 /// How much of a test program's output is shown.
@@ -149,6 +154,7 @@ pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Tot
         let line = line.context("reading the test program's output")?;
         let line = String::from_utf8_lossy(&line);
         total = total.and(counted(&line));
+        total.test_times.extend(Timed::of_go_test(name, &line));
         if show == Show::All {
             println!("{line}");
         }
@@ -165,8 +171,7 @@ pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Tot
         }
         total.failures.extend(failures::of(&kept).into_iter().map(|text| format!("{name}: {text}")));
     }
-    conclude(name, &total, started);
-    Ok(total)
+    Ok(conclude(name, total, started))
 }
 
 /// A test program that is ready to run, under the name of its report.
@@ -191,14 +196,11 @@ pub(crate) fn side_by_side(suites: Vec<Suite>, lanes: usize) -> Result<Total> {
     })
 }
 
-fn conclude(name: &str, total: &Total, started: Instant) {
-    let word = if total.failed == 0 { "ok  " } else { "FAIL" };
-    println!(
-        "{word} {name}: {} passed, {} failed, {:.1} s",
-        total.passed,
-        total.failed,
-        started.elapsed().as_secs_f64()
-    );
+fn conclude(name: &str, mut total: Total, started: Instant) -> Total {
+    let (word, took) = (if total.failed == 0 { "ok  " } else { "FAIL" }, started.elapsed());
+    println!("{word} {name}: {} passed, {} failed, {:.1} s", total.passed, total.failed, took.as_secs_f64());
+    total.suite_times.push(Timed { name: name.to_owned(), took });
+    total
 }
 
 #[cfg(test)]

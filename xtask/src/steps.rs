@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, bail, ensure};
 
 use crate::run::{Show, Suite, Total, cargo, check, required, root, side_by_side, target_dir, tests};
 use crate::tools::LeftOut;
@@ -55,12 +55,30 @@ pub(crate) fn test() -> Result<Total> {
     Ok(total)
 }
 
+/// `cargo xtask test PART [PATTERN]`
+pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
+    let suite = part.strip_prefix("go/").unwrap_or(part);
+    let total = if root().join("crates").join(part).join("Cargo.toml").exists() && part != "client" {
+        let package = format!("quorate-{part}");
+        let arguments = ["test", "--locked", "--package", &package, "--tests", "--no-fail-fast", "--"];
+        tests(part, cargo().args(arguments).args(pattern), Show::All)?
+    } else if go::SUITES.contains(&suite) {
+        build_programs(&[suite])?;
+        tests(suite, go::suite(suite).args(pattern.map(|pattern| format!("-test.run={pattern}"))), Show::All)?
+    } else {
+        bail!("{part} is no crate of the workspace, and none of the suites {}", go::SUITES.join(", "));
+    };
+
+    ensure!(total.passed + total.failed > 0, "no test of {part} matches");
+    Ok(total)
+}
+
 /// Everything with real processes and real clients, as far as its programs are there.
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
     if left_out.allows(UPGRADE) {
         last_release::build()?;
     }
-    build_programs()?;
+    build_programs(&go::SUITES)?;
     let mut total = Total::default();
     for server in GOLDEN_SERVERS {
         total = total.and(check(&format!("golden cases on {server}"), &mut golden(server))?);
@@ -115,7 +133,7 @@ pub(crate) fn test_programs() -> Result<Total> {
     if last_release::is_there() {
         last_release::build()?;
     }
-    build_programs()?;
+    build_programs(&go::SUITES)?;
     Ok(Total::of_check(true))
 }
 
@@ -161,11 +179,11 @@ pub(crate) fn tidy() -> Result<Total> {
     Ok(Total::of_check(problems.is_empty()))
 }
 
-fn build_programs() -> Result<()> {
+fn build_programs(suites: &[&str]) -> Result<()> {
     // The same packages and kinds of targets as the workspace's tests: other choices switch other features of the
     // dependencies on, and everything would be compiled again.
     required(cargo().args(["build", "--locked", "--workspace", "--bins", "--tests", "--examples"]))?;
-    go::build(&target_dir().join("debug/quorate"))
+    go::build(&target_dir().join("debug/quorate"), suites)
 }
 
 /// Runs what the command line prints against what etcdctl printed.
