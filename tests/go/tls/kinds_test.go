@@ -128,6 +128,81 @@ issue by-uri constrained subjectAltName=URI:spiffe://example.test/app`)
 	})
 }
 
+// Whoever may sign can name any user.
+func TestOnlyAuthoritiesSign(t *testing.T) {
+	t.Parallel()
+	w := withOpenssl(t, `
+ca=basicConstraints=critical,CA:TRUE
+trusted() {
+  root=$1; shift; key $root; printf '%s\n' "$@" > $root.ext
+  openssl req -new -key $root.key -subj /CN=$root | openssl x509 -req -key $root.key -days ${DAYS:-2} ${1:+-extfile $root.ext} -out $root.crt
+  cat $root.crt >> ca.crt; DAYS=2 issue by-$root $root basicConstraints=CA:FALSE
+}
+issue server ca subjectAltName=DNS:m0.etcd
+trusted version-1
+trusted shallow $ca,pathlen:0
+trusted pinned basicConstraints=CA:FALSE
+trusted silent extendedKeyUsage=clientAuth
+trusted no-signer $ca keyUsage=digitalSignature
+trusted servers $ca extendedKeyUsage=serverAuth
+trusted unknown $ca 1.3.6.1.4.1.99999.2=critical,ASN1:NULL
+DAYS=-1 trusted expired $ca
+issue middle shallow $ca; issue too-deep middle basicConstraints=CA:FALSE
+issue user ca $ca keyUsage=critical,digitalSignature; issue by-user user basicConstraints=CA:FALSE
+openssl genrsa -out weak.key 1024; trusted weak $ca`)
+
+	OnBoth(t, func(t *testing.T, binary string) {
+		s := w.serve(t, binary, "server", "server.key")
+		for _, name := range []string{"by-version-1", "by-shallow", "pinned", "user"} {
+			if _, err := letIn(s, w.client(name)); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+		for _, name := range []string{"by-pinned", "by-silent", "by-no-signer", "by-servers", "by-unknown", "unknown", "by-expired", "too-deep", "by-user"} {
+			if _, err := letIn(s, w.client(name)); err == nil {
+				t.Errorf("%s is let in", name)
+			}
+		}
+	})
+
+	t.Run("a weak authority is named", func(t *testing.T) {
+		t.Parallel()
+		s := w.serve(t, Programs(t).Server, "server", "server.key")
+		if _, err := letIn(s, w.client("by-weak")); err == nil {
+			t.Error("it is let in")
+		}
+		Eventually(t, ReadyLimit, "the reason", func() error {
+			if !strings.Contains(s.LogText(), "the key of an authority is too small") {
+				return Wanted("it is not in the log")
+			}
+			return nil
+		})
+	})
+}
+
+func TestCommonNamesInOldEncodings(t *testing.T) {
+	t.Parallel()
+	w := withOpenssl(t, `
+for mask in 0x800 0x4; do
+  key $mask; printf '[req]\ndistinguished_name=d\nstring_mask=MASK:%s\n[d]\n' $mask > mask.cnf
+  openssl req -config mask.cnf -new -key $mask.key -subj /CN=server | openssl x509 -req -CA ca.crt -CAkey ca.key -out $mask.crt
+done
+issue server ca subjectAltName=DNS:m0.etcd`)
+
+	OnBoth(t, func(t *testing.T, binary string) {
+		s := w.serve(t, binary, "server", "server.key")
+		s.Kill()
+		s.AddFlags("--client-cert-allowed-cn", "server")
+		s.Start("", "new")
+		s.AwaitReady()
+		for _, name := range []string{"0x800", "0x4"} {
+			if _, err := letIn(s, w.client(name)); err != nil {
+				t.Errorf("%s: %v", name, err)
+			}
+		}
+	})
+}
+
 // The tools connect to sockets by the name of their file, which needs no name server.
 func TestAShortWildcardNamesItsHosts(t *testing.T) {
 	t.Parallel()
@@ -161,10 +236,11 @@ sed 's/PRIVATE KEY/RSA PRIVATE KEY/' rsa.key > rsa.labelled
 openssl rsa -in rsa.key -traditional | sed 's/RSA PRIVATE/PRIVATE/' > rsa.unlabelled
 sed 's/PRIVATE KEY/EC PRIVATE KEY/' ec.key > ec.labelled
 { openssl ecparam -name prime256v1; openssl ec -in ec.key | sed 's/EC PRIVATE/ECDSA PRIVATE/; s/$/\r/'; } > ec.odd
+sed '1a Comment: ours' ec.key > ec.headed
 openssl ec -in ec.key -no_public > ec.bare`)
 
 	OnBoth(t, func(t *testing.T, binary string) {
-		for _, key := range []string{"rsa.labelled", "rsa.unlabelled", "ec.labelled", "ec.odd", "ec.bare", "large.key", "small-exponent.key"} {
+		for _, key := range []string{"rsa.labelled", "rsa.unlabelled", "ec.labelled", "ec.odd", "ec.bare", "ec.headed", "large.key", "small-exponent.key"} {
 			name, _, _ := strings.Cut(key, ".")
 			s := w.serve(t, binary, name, key)
 			old := w.client(name)

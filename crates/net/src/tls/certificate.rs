@@ -3,7 +3,8 @@
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::der_parser::asn1_rs::Tag;
+use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Certificate};
 
 /// The parts of a certificate that decide who may connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,10 +18,6 @@ pub struct CertificateNames {
     pub not_before: i64,
     /// Seconds since 1970.
     pub not_after: i64,
-    /// Whether it may be shown by a server; a certificate without such a list may do anything.
-    pub for_servers: bool,
-    /// Whether it may be shown by a client.
-    pub for_clients: bool,
 }
 
 impl CertificateNames {
@@ -30,24 +27,12 @@ impl CertificateNames {
         let validity = parsed.validity();
         let mut names = Self {
             // Like Go: the last of several counts.
-            common_name: parsed
-                .subject()
-                .iter_common_name()
-                .last()
-                .and_then(|name| name.as_str().ok())
-                .unwrap_or_default()
-                .to_owned(),
+            common_name: parsed.subject().iter_common_name().last().and_then(text_of).unwrap_or_default(),
             serial: super::files::serial_bytes(parsed.raw_serial()).to_vec(),
             not_before: validity.not_before.timestamp(),
             not_after: validity.not_after.timestamp(),
-            for_servers: true,
-            for_clients: true,
             ..Self::default()
         };
-        if let Ok(Some(usage)) = parsed.extended_key_usage() {
-            names.for_servers = usage.value.any || usage.value.server_auth;
-            names.for_clients = usage.value.any || usage.value.client_auth;
-        }
         if let Ok(Some(alternatives)) = parsed.subject_alternative_name() {
             for name in &alternatives.value.general_names {
                 match name {
@@ -79,6 +64,20 @@ impl CertificateNames {
             None if self.dns_names.iter().any(|pattern| matches(pattern, host)) => Ok(()),
             None => Err(self.dns_names.clone()),
         }
+    }
+}
+
+/// The text of a name in any of the encodings that Go reads.
+fn text_of(name: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = name.as_slice();
+    match name.attr_value().tag() {
+        Tag::BmpString => {
+            let (pairs, []) = bytes.as_chunks() else { return None };
+            char::decode_utf16(pairs.iter().copied().map(u16::from_be_bytes)).collect::<Result<_, _>>().ok()
+        }
+        // In practice this is Latin-1.
+        Tag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        _ => name.as_str().ok().map(str::to_owned),
     }
 }
 

@@ -1,13 +1,17 @@
 //! Whether a chain of certificates leads to a trusted authority. webpki decides, with Go's rule for key usages, on the copies that
-//! [`super::relaxed`] makes.
+//! [`super::relaxed`] makes. It takes a root for a name and a key, and reads no key usage, so those checks of Go's are made here.
 
+use super::files::Authorities;
 use super::relaxed::{Change, Place, relax};
 use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, UnixTime,
 };
 use rustls::{CertificateError, OtherError};
 use std::sync::Arc;
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter};
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, VerifiedPath};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
+use x509_parser::public_key::PublicKey;
 
 /// Object identifiers of extended key usages, encoded.
 const ANY_USAGE: &[u8] = &[0x55, 0x1d, 0x25, 0x00];
@@ -30,7 +34,7 @@ struct Refusal(String);
 pub(super) fn verify(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
-    roots: &[TrustAnchor<'_>],
+    authorities: &Authorities,
     algorithms: &[&'static dyn SignatureVerificationAlgorithm],
     now: UnixTime,
     shown: Shown,
@@ -43,8 +47,94 @@ pub(super) fn verify(
     let algorithms: Vec<_> = algorithms.iter().map(|&inner| OverOriginal { inner, changes: &changes }).collect();
     let algorithms: Vec<&dyn SignatureVerificationAlgorithm> = algorithms.iter().map(|each| each as _).collect();
 
-    let leaf = EndEntityCert::try_from(&leaf.der).map_err(reason)?;
-    leaf.verify_for_usage(&algorithms, roots, &intermediates, now, shown, None, None).map(drop).map_err(reason)
+    let roots = &authorities.roots.roots;
+    let check_signers = |path: &VerifiedPath<'_>| {
+        path.intermediate_certificates().try_for_each(|certificate| check_signer(&parse(&certificate.der())?))?;
+
+        let position = roots.iter().position(|root| std::ptr::eq(root, path.anchor()));
+        let root = parse(&authorities.signers[position.ok_or(webpki::Error::UnknownIssuer)?])?;
+        check_signer(&root)?;
+        check_trusted(&root, now, shown)?;
+
+        let depth_max = root.basic_constraints().ok().flatten().and_then(|found| found.value.path_len_constraint);
+        match depth_max {
+            Some(max) if path.intermediate_certificates().count() > max as usize => {
+                Err(webpki::Error::PathLenConstraintViolated)
+            }
+            _ => Ok(()),
+        }
+    };
+
+    let end = EndEntityCert::try_from(&leaf.der).map_err(reason)?;
+    let path = end.verify_for_usage(&algorithms, roots, &intermediates, now, shown, None, Some(&check_signers));
+    path.map(drop).map_err(|error| match reason(error) {
+        CertificateError::UnknownIssuer if has_weak_signer(&leaf.der, &intermediates, &authorities.signers) => {
+            refusal("the key of an authority is too small: use RSA of 2048 bits or more, P-256 or a larger curve")
+        }
+        other => other,
+    })
+}
+
+/// Checks a certificate that lies in the file of authorities, and is shown itself.
+pub(super) fn verify_trusted(
+    certificate: &CertificateDer<'_>,
+    now: UnixTime,
+    shown: Shown,
+) -> Result<(), CertificateError> {
+    parse(certificate).and_then(|parsed| check_trusted(&parsed, now, shown)).map_err(reason)
+}
+
+fn parse(der: &[u8]) -> Result<X509Certificate<'_>, webpki::Error> {
+    X509Certificate::from_der(der).map(|(_, parsed)| parsed).map_err(|_| webpki::Error::BadDer)
+}
+
+/// Whether a certificate may sign others. One of version 1 has no way to say so.
+fn check_signer(certificate: &X509Certificate<'_>) -> Result<(), webpki::Error> {
+    let is_authority = certificate.version() == X509Version::V1 || certificate.is_ca();
+    let usage = certificate.key_usage().map_err(|_| webpki::Error::BadDer)?;
+    let may_sign = usage.is_none_or(|usage| usage.value.flags == 0 || usage.value.key_cert_sign());
+    if is_authority && may_sign { Ok(()) } else { Err(webpki::Error::EndEntityUsedAsCa) }
+}
+
+/// What a certificate in the file of authorities must meet, although it needs no signature.
+fn check_trusted(certificate: &X509Certificate<'_>, now: UnixTime, shown: Shown) -> Result<(), webpki::Error> {
+    let (validity, now_s) = (certificate.validity(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+    if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now_s) {
+        return Err(webpki::Error::InvalidCertValidity);
+    }
+
+    let mut critical = certificate.extensions().iter().filter(|extension| extension.critical);
+    if critical.any(|extension| matches!(extension.parsed_extension(), ParsedExtension::UnsupportedExtension { .. })) {
+        return Err(webpki::Error::UnsupportedCriticalExtension);
+    }
+
+    let usages = certificate.extended_key_usage().map_err(|_| webpki::Error::BadDer)?;
+    let is_for_this = usages.is_none_or(|usages| match shown {
+        Shown::ByServer => usages.value.any || usages.value.server_auth,
+        Shown::ByClient => usages.value.any || usages.value.client_auth,
+    });
+    if is_for_this { Ok(()) } else { Err(wrong_usage()) }
+}
+
+/// Whether the chain names an issuer whose key no algorithm takes. The library then only reports a bad signature.
+fn has_weak_signer(leaf: &[u8], intermediates: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> bool {
+    let chain = intermediates.iter().map(|der| &der[..]).chain([leaf]).filter_map(|der| parse(der).ok());
+    let issuers: Vec<Vec<u8>> = chain.map(|certificate| certificate.issuer().as_raw().to_vec()).collect();
+
+    let candidates = intermediates.iter().chain(roots).filter_map(|der| parse(der).ok());
+    candidates.filter(|signer| issuers.iter().any(|issuer| issuer == signer.subject().as_raw())).any(|signer| {
+        match signer.public_key().parsed() {
+            Ok(PublicKey::RSA(key)) => key.key_size() < 2_048,
+            Ok(PublicKey::EC(point)) => point.key_size() < 256,
+            _ => false,
+        }
+    })
+}
+
+/// The error that replaces this one has a context that only the library can make.
+#[expect(deprecated)]
+fn wrong_usage() -> webpki::Error {
+    webpki::Error::RequiredEkuNotFound
 }
 
 impl ExtendedKeyUsageValidator for Shown {
@@ -57,10 +147,7 @@ impl ExtendedKeyUsageValidator for Shown {
         if usages.is_empty() || [own, ANY_USAGE].iter().any(|usage| usages.contains(&KeyPurposeId::new(usage))) {
             return Ok(());
         }
-
-        // The error that replaces this one has a context that only the library can make.
-        #[expect(deprecated)]
-        Err(webpki::Error::RequiredEkuNotFound)
+        Err(wrong_usage())
     }
 }
 
@@ -111,7 +198,15 @@ fn reason(error: webpki::Error) -> CertificateError {
         Error::UnsupportedSignatureAlgorithmContext(_) => {
             "the algorithm of a signature is not supported: use RSA or ECDSA with SHA-2, or Ed25519".to_owned()
         }
+        Error::MalformedDnsIdentifier => {
+            "a name such as *.etcd cannot be checked against the name constraints of an authority".to_owned()
+        }
+        Error::MaximumPathDepthExceeded => "the chain has more than six intermediates".to_owned(),
         other => format!("the chain cannot be verified: {other}"),
     };
-    CertificateError::Other(OtherError(Arc::new(Refusal(text))))
+    refusal(text)
+}
+
+fn refusal(text: impl Into<String>) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(Refusal(text.into()))))
 }

@@ -54,7 +54,7 @@ fn sections(pem: &[u8]) -> Vec<(SectionKind, Vec<u8>)> {
 fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     CertificateDer::pem_slice_iter(pem)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| TlsError::of_file(path, format!("is no PEM: {error}")))
+        .map_err(|error| TlsError::of_file(path, format!("is no PEM: a section is cut off or has headers ({error})")))
 }
 
 /// A certificate with its chain and its key, which belong together.
@@ -92,6 +92,9 @@ pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKe
             place: format!("{} and {}: ", certificate.display(), key.display()),
             text: "tls: private key does not match public key".to_owned(),
         }),
+        Err(error) if format!("{error:?}").contains("UnsupportedCriticalExtension") => {
+            Err(TlsError::of_file(certificate, "x509: unhandled critical extension"))
+        }
         Err(error) => Err(TlsError::of_file(certificate, error)),
     }
 }
@@ -102,6 +105,8 @@ pub struct Authorities {
     pub roots: Arc<RootCertStore>,
     /// The same, byte for byte: a certificate that is itself among them is trusted as it is.
     pub certificates: HashSet<CertificateDer<'static>>,
+    /// The certificate of each root, in their order. A root itself has only a name, a key and name constraints.
+    pub(super) signers: Arc<[CertificateDer<'static>]>,
 }
 
 /// The authorities of a file, or the system's.
@@ -112,8 +117,8 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> 
         for error in &system.errors {
             tracing::warn!(error = error.to_string(), "cannot read a certificate authority of the system");
         }
-        roots.add_parsable_certificates(system.certs);
-        return Ok(Authorities { roots: Arc::new(roots), certificates: HashSet::new() });
+        let signers = system.certs.into_iter().filter(|certificate| roots.add(certificate.clone()).is_ok()).collect();
+        return Ok(Authorities { roots: Arc::new(roots), certificates: HashSet::new(), signers });
     };
     let list = certificates(path, &read(path)?)?;
     if list.is_empty() {
@@ -126,7 +131,7 @@ impl Authorities {
     fn of(list: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
         let mut roots = RootCertStore::empty();
         list.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
-        Ok(Self { roots: Arc::new(roots), certificates: list.into_iter().collect() })
+        Ok(Self { roots: Arc::new(roots), certificates: list.iter().cloned().collect(), signers: list.into() })
     }
 
     /// Reads them as etcdctl does: every section counts as a certificate, and a file without any trusts no server.

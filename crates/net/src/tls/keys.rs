@@ -25,9 +25,10 @@ pub(super) fn read(pem: &[u8]) -> Option<Result<Arc<dyn SigningKey>, &'static st
     let is_begin = |line: &&str| line.starts_with("-----BEGIN ") && line.ends_with("PRIVATE KEY-----");
     let mut lines = text.lines().map(str::trim);
     let begin = lines.find(is_begin)?;
-    let content: String = lines.take_while(|line| !line.starts_with("-----END ")).collect();
+    let (headers, content): (String, String) =
+        lines.take_while(|line| !line.starts_with("-----END ")).partition(|line| line.contains(':'));
 
-    if begin.contains("ENCRYPTED") || content.contains("ENCRYPTED") && content.contains(':') {
+    if begin.contains("ENCRYPTED") || headers.contains("ENCRYPTED") {
         return Some(Err(
             "tls: failed to parse private key: it is encrypted; remove the passphrase with `openssl pkey`",
         ));
@@ -35,10 +36,9 @@ pub(super) fn read(pem: &[u8]) -> Option<Result<Arc<dyn SigningKey>, &'static st
     let Ok(der) = STANDARD.decode(content.replace([' ', '\t'], "")) else {
         return Some(Err("tls: failed to parse private key"));
     };
-    Some(
-        signing_key(&der)
-            .ok_or("this key is of no supported kind: RSA of 2048 to 8192 bits, P-256, P-384, P-521, Ed25519"),
-    )
+    Some(signing_key(&der).ok_or(
+        "this key is of no supported kind: RSA of 2048 to 8192 bits and two primes, P-256, P-384, P-521, Ed25519",
+    ))
 }
 
 fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {

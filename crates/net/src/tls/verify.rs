@@ -14,7 +14,6 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 /// Names of which one must be the certificate's.
 #[derive(Clone, Debug, Default)]
@@ -64,22 +63,12 @@ fn verify(
     let names = CertificateNames::read(certificate).ok_or(CertificateError::BadEncoding)?;
     if !authorities.certificates.contains(certificate) {
         let algorithms = provider.signature_verification_algorithms.all;
-        chain::verify(certificate, intermediates, &authorities.roots.roots, algorithms, now, shown)?;
+        chain::verify(certificate, intermediates, authorities, algorithms, now, shown)?;
         return Ok(names);
     }
 
     // One of the authorities needs no signature, but must be valid and meant for this.
-    let is_for_this = match shown {
-        Shown::ByServer => names.for_servers,
-        Shown::ByClient => names.for_clients,
-    };
-    if !is_for_this {
-        Err(CertificateError::InvalidPurpose)
-    } else if !names.is_valid_at(UNIX_EPOCH + Duration::from_secs(now.as_secs())) {
-        Err(CertificateError::Expired)
-    } else {
-        Ok(names)
-    }
+    chain::verify_trusted(certificate, now, shown).map(|()| names)
 }
 
 /// The methods that the verifiers of both sides have in common: the provider checks the signatures of a handshake.

@@ -137,7 +137,7 @@ fn a_wrong_value_is_answered_with_what_is_expected() {
     let ConfigError::Usage { flag: Some(flag), .. } = error(&["--initial-cluster-state=old"]) else {
         panic!("no flag")
     };
-    assert!(expectation_text(flag).starts_with("--initial-cluster-state takes one of new, existing: "));
+    assert!(expectation_text(flag).starts_with("--initial-cluster-state takes one of new, existing, auto: "));
 }
 
 #[test]

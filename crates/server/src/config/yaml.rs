@@ -2,6 +2,7 @@
 
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_yaml_ng::{Mapping, Value};
+use std::collections::HashSet;
 use std::fmt;
 
 const MERGE_KEY: &str = "<<";
@@ -9,10 +10,25 @@ const MERGE_KEY: &str = "<<";
 /// The first document of a file.
 pub(super) fn read(bytes: &[u8]) -> Result<Value, String> {
     let text = decode(bytes).ok_or("it is neither UTF-8, nor UTF-16 with a byte order mark")?;
+    if let Some(name) = ambiguous_anchor(&text) {
+        return Err(format!("the anchor &{name} is defined twice: give each anchor a name of its own"));
+    }
+
     let document = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
     document.map_or(Ok(Value::Null), |document| {
         Merged::deserialize(document).map(|merged| merged.0).map_err(|error| error.to_string())
     })
+}
+
+/// An anchor that is defined again before another definition. The library gives its aliases the value of that later anchor.
+fn ambiguous_anchor(text: &str) -> Option<&str> {
+    let lines =
+        text.lines().map(|line| line.split([' ', '\t', '[', '{', ',']).take_while(|word| !word.starts_with('#')));
+    let names: Vec<&str> = lines.flatten().filter_map(|word| word.strip_prefix('&')).collect();
+    let (_, earlier) = names.split_last()?;
+
+    let mut seen = HashSet::new();
+    earlier.iter().copied().find(|name| !seen.insert(*name) && !name.is_empty() && text.contains(&format!("*{name}")))
 }
 
 fn decode(bytes: &[u8]) -> Option<String> {
@@ -115,6 +131,13 @@ mod tests {
         }
         assert!(read(b"x: 3\nx: 4").unwrap_err().contains("duplicate"));
         assert!(read(b"<<: text").unwrap_err().contains("map merge"));
+    }
+
+    #[test]
+    fn an_alias_never_gets_the_value_of_another_anchor() {
+        assert!(read(b"a: &x 1\nb: &x 2\nc: &y 3\nd: *x").unwrap_err().contains("&x is defined twice"));
+        assert_eq!(value("a: &x 1\nb: &x 2\nd: *x", "d"), 2);
+        assert_eq!(value("# a: &x 1\nb: &x 2\nc: &y 3\nd: *x", "d"), 2);
     }
 
     #[test]
