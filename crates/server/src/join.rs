@@ -89,14 +89,16 @@ pub(crate) async fn join(config: &Config, dialer: &TlsDialer) -> anyhow::Result<
 ///
 /// A cluster at the same addresses that has another token is one that this one takes over from, member by member: neither
 /// hears the other, and a warning tells what is the case if that is a mistake.
+///
+/// `None`: a running cluster has added this member as a learner and waits for it, so it is to join.
 pub(crate) async fn check_new(
     config: &Config,
     dialer: &TlsDialer,
     own_id: u64,
     own_cluster_id: u64,
-) -> anyhow::Result<Beginning> {
+) -> anyhow::Result<Option<Beginning>> {
     let Some(cluster) = ask_members(&remote_urls(config), dialer, LOOK_PATIENCE, false).await else {
-        return Ok(Beginning::Empty);
+        return Ok(Some(Beginning::Empty));
     };
     let is_own = cluster.id == own_cluster_id;
     let own_urls = config.initial_cluster.get(&config.name).into_iter().flatten().collect::<BTreeSet<_>>();
@@ -107,12 +109,19 @@ pub(crate) async fn check_new(
             && !(is_own && member.id == own_id)
     };
     if let Some(added) = cluster.members.iter().find(waits) {
-        bail!(
+        // A voter may have voted and lost its data without the others that run knowing it. Only an operator can tell.
+        ensure!(
+            added.is_learner,
             "the cluster {:x} waits for this member: it was added there as {:x} and has not started yet, but \
              --initial-cluster-state=new is for a cluster that does not run. Start it with --initial-cluster-state=existing",
             cluster.id,
             added.id
         );
+        tracing::warn!(
+            "cluster-id" = format!("{:x}", cluster.id),
+            "a running cluster waits for this member, so it starts as with --initial-cluster-state=existing"
+        );
+        return Ok(None);
     }
     if !is_own {
         let differing = differing_settings(config, &cluster, own_cluster_id);
@@ -124,10 +133,10 @@ pub(crate) async fn check_new(
             reason = differing.as_str(),
             "another cluster runs at these addresses; this member makes a new one"
         );
-        return Ok(Beginning::Empty);
+        return Ok(Some(Beginning::Empty));
     }
     ensure_unknown(&cluster, own_id)?;
-    Ok(if cluster.is_seeded { Beginning::FromSnapshot } else { Beginning::Empty })
+    Ok(Some(if cluster.is_seeded { Beginning::FromSnapshot } else { Beginning::Empty }))
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so

@@ -42,7 +42,7 @@ tls:
 
 auth:
   enabled: false
-  # A Secret with one key for each user, root included. The values are the passwords.
+  # A Secret with one key for each user, root included. The values are the passwords, without a line break.
   secretName: ""
   # The prefixes that each user may use, for example `web: {readwrite: [web/], read: [config/]}`.
   users: {}

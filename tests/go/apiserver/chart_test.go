@@ -202,6 +202,17 @@ func TestTheChart(t *testing.T) {
 	i.scale()
 	i.awaitAll()
 	i.await(get, "kept", 1)
+
+	// No Job runs when the members found their cluster again.
+	i.helm("backup.url=", "backup.keySecret=")
+	for number := range 3 {
+		i.loseVolume(number)
+	}
+	i.scale()
+	i.awaitAll()
+	if said, _ := i.exec("quorate ctl get web/a"); !strings.Contains(said, "user name is empty") {
+		t.Errorf("the new cluster is open: %s", said)
+	}
 }
 
 func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
@@ -212,7 +223,7 @@ func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
 		t.Errorf("%s", text)
 	}
 
-	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
+	for _, wrong := range []string{"replicas=0", "quotaBytes=8Gi", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
 		if exec.Command("helm", "template", "a", chart, "--set="+wrong).Run() == nil {
 			t.Errorf("%s is accepted", wrong)
 		}

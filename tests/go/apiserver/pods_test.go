@@ -24,6 +24,7 @@ type podSpec struct {
 			ValueFrom   struct{ FieldRef, ConfigMapKeyRef, SecretKeyRef *struct{ Name, Key string } }
 		}
 		VolumeMounts   []struct{ Name, MountPath string }
+		StartupProbe   struct{ Exec struct{ Command []string } }
 		ReadinessProbe struct{ HTTPGet struct{ Path string } }
 	}
 	Volumes []struct {
@@ -161,6 +162,11 @@ func (l *kubelet) stop(pod string, signal syscall.Signal) {
 func (l *kubelet) awaitReady(pod string, spec podSpec) {
 	l.t.Helper()
 	Eventually(l.t, 2*ReadyLimit, pod+" ready", func() error {
+		if probe := spec.Containers[0].StartupProbe.Exec.Command; probe != nil {
+			if said, err := l.command(pod, spec, probe...).CombinedOutput(); err != nil {
+				return Wanted("the startup probe: %v: %s", err, said)
+			}
+		}
 		reply, err := l.k.client.Get("http://" + l.addresses[pod] + ":2381" + spec.Containers[0].ReadinessProbe.HTTPGet.Path)
 		if err != nil {
 			return err

@@ -178,6 +178,13 @@ func TestAutoGrowsAndTheOnlyFirstMemberFindsItsClusterAgain(t *testing.T) {
 	a.AwaitReady()
 	a.awaitVoters(first, "m0", "m1", "m2")
 
+	// With another token, the flags give another cluster id than the one that runs.
+	for _, s := range a.Members {
+		s.Kill()
+		s.AddFlags("--initial-cluster-token=secret")
+	}
+	a.start(a.Members...)
+	a.AwaitReady()
 	a.wipe(first)
 	a.start(first)
 	first.AwaitReady()
@@ -193,6 +200,45 @@ func TestAutoGrowsAndTheOnlyFirstMemberFindsItsClusterAgain(t *testing.T) {
 		}
 	}
 	a.awaitVoters(first, "m0")
+}
+
+func TestKeepingAMemberThatHangsIsRefused(t *testing.T) {
+	a := newAutomatic(t, 3)
+	a.found()
+	leader, hung := a.Leader(), a.Followers()[0]
+	hung.Pause()
+	if text, code := control(t, leader, "member", "keep", leader.Name, hung.Name); code == 0 || !strings.Contains(text, "no quorum") {
+		t.Errorf("%d %s", code, text)
+	}
+	if text, code := control(t, leader, "member", "keep", leader.Name); code != 0 {
+		t.Errorf("%d %s", code, text)
+	}
+	a.awaitVoters(leader, leader.Name)
+}
+
+func TestApplyingUsersReadsTheirPasswordsBack(t *testing.T) {
+	t.Parallel()
+	needsQuorate(t)
+	s, folder := Single(t, Programs(t).Server, "--bcrypt-cost=4"), t.TempDir()
+	user := `{"password-file": "` + folder + `/password"}`
+	Must(t, os.WriteFile(folder+"/password", []byte("secret\n"), 0o600))
+	Must(t, os.WriteFile(folder+"/users", []byte(`{"root": `+user+`, "web": `+user+`}`), 0o600))
+
+	for _, step := range []struct {
+		line []string
+		said string
+	}{
+		{[]string{"auth", "apply", folder + "/users", "--user=root", "--password=secret\n"}, "ends in a line break"},
+		{[]string{"user", "add", "web", "--no-password"}, "created"},
+		{[]string{"auth", "apply", folder + "/users"}, `"web" cannot log in`},
+		{[]string{"user", "delete", "web", "--user=root:secret"}, "deleted"},
+		{[]string{"auth", "apply", folder + "/users", "--unless-enabled"}, "on already"},
+		{[]string{"auth", "apply", folder + "/users", "--user=root:secret"}, "with the users web, root"},
+	} {
+		if text, _ := control(t, s, step.line...); !strings.Contains(text, step.said) {
+			t.Fatalf("%q: %s", step.line, text)
+		}
+	}
 }
 
 func TestAutoRefusesStrangersAndTwins(t *testing.T) {
@@ -228,7 +274,8 @@ func TestAClusterWithoutAutoAddsNobodyByItself(t *testing.T) {
 
 func TestAutoFoundsNoEmptyClusterBesideItsBackup(t *testing.T) {
 	place := t.TempDir()
-	a := newAutomatic(t, 3, "--quorate-backup-to", place)
+	flags := []string{"--quorate-backup-to", place, "--initial-cluster-token=etcd-cluster"}
+	a := newAutomatic(t, 3, flags...)
 	a.found()
 	Eventually(t, ReadyLimit, "the backup", func() error {
 		if text, code := control(t, a.Members[0], "backup", "status"); code != 0 || !strings.Contains(text, "Everything is uploaded") {
@@ -243,7 +290,7 @@ func TestAutoFoundsNoEmptyClusterBesideItsBackup(t *testing.T) {
 	}
 
 	// The token tells the cluster, whatever its members are by now.
-	smaller := NewServer(t, Programs(t).Server, "m0", "--quorate-backup-to", place)
+	smaller := NewServer(t, Programs(t).Server, "m0", flags...)
 	smaller.Start("", "auto")
 	waitsFor(t, smaller, "holds this cluster's data")
 

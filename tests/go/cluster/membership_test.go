@@ -388,11 +388,11 @@ func TestAFolderOfEtcdIsRefused(t *testing.T) {
 	}
 }
 
-// A member that was added, and is started as if it made a new cluster, says what to change and leaves no folder.
+// A voter that was added, and is started as if it made a new cluster, says what to change and leaves no folder.
 func TestAnAddedMemberStartedAsNew(t *testing.T) {
 	first := Single(t, Programs(t).Server)
 	added := NewServer(t, Programs(t).Server, "m9")
-	if _, err := Client(t, first).MemberAddAsLearner(within(t), []string{added.PeerURL}); err != nil {
+	if _, err := Client(t, first).MemberAdd(within(t), []string{added.PeerURL}); err != nil {
 		t.Fatal(err)
 	}
 	added.Start(initial(first, added), "new")
@@ -403,7 +403,7 @@ func TestAnAddedMemberStartedAsNew(t *testing.T) {
 	added.AwaitReady()
 }
 
-// The same for one that was removed before: with the settings of its first start it would be the member that is gone for good.
+// A learner joins all the same, under its new id: a pod keeps the flags of its first start.
 func TestAMemberAddedAgainStartedAsNew(t *testing.T) {
 	c := start(t)
 	everybody := initial(c.Members...)
@@ -417,10 +417,6 @@ func TestAMemberAddedAgainStartedAsNew(t *testing.T) {
 	again := NewServer(t, Programs(t).Server, out.Name)
 	again.DataDir, again.PeerURL = out.DataDir, out.PeerURL
 	again.Start(everybody, "new")
-	if code := again.AwaitExit(ReadyLimit); code != 1 || !strings.Contains(again.LogText(), "waits for this member") {
-		t.Errorf("ended with %d: %s", code, again.LogText())
-	}
-	again.Start(everybody, "existing")
 	again.AwaitReady()
 }
 

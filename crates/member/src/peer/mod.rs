@@ -47,7 +47,7 @@ pub const REVERSE_PATH: &str = "/quorate/reverse";
 /// Path of the question of a member without data.
 pub const JOIN_PATH: &str = "/quorate/join";
 /// Header: the cluster, in hex.
-pub const CLUSTER_HEADER: &str = "x-cluster-id";
+const CLUSTER_HEADER: &str = "x-cluster-id";
 /// Header: who sends, in hex.
 pub const FROM_HEADER: &str = "x-member-id";
 /// Header: who is meant, in hex.

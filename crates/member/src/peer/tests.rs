@@ -442,7 +442,7 @@ fn tools_ask_for_hashes_and_promotions() {
         for broken in ["", "[1]", "{\"revision\":\"1\"}"] {
             assert_eq!(ask("GET", "hashkv", &body(broken)).await, "400 error unmarshalling request\n", "{broken}");
         }
-        assert_eq!(ask("GET", "hashkv", &body(&" ".repeat(2_000))).await, "400 error reading body\n");
+        assert_eq!(ask("GET", "hashkv", &body(&" ".repeat(70_000))).await, "400 error reading body\n");
         let elsewhere = ask("GET", "hashkv", &format!("X-Etcd-Cluster-ID: 5\r\n{}", body("{}"))).await;
         assert_eq!(elsewhere, "412 cluster ID mismatch\n");
         assert_eq!(ask("POST", "hashkv", &body("{}")).await, "405 Method Not Allowed\n");

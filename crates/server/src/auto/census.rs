@@ -90,11 +90,9 @@ impl Census {
         JoinReply { name: self.own.name.clone(), state: Some(state) }
     }
 
-    /// A member with data has tried to connect to this one.
-    pub(super) fn hear_connection(&mut self, cluster_id: u64, urls: Vec<String>) {
-        if cluster_id == self.cluster_id {
-            self.learn([Member { peer_ur_ls: urls, ..Member::default() }]);
-        }
+    /// A member with data has tried to connect to this one. Its cluster's id says nothing: a restore or a new token changes it.
+    pub(super) fn hear_connection(&mut self, urls: Vec<String>) {
+        self.learn([Member { peer_ur_ls: urls, ..Member::default() }]);
     }
 
     /// `is_mutual`: the question carried this member's own word.
@@ -169,8 +167,15 @@ impl Census {
             })
         };
         let is_awaited = |member: &&Member| share_url(member, &self.own) && !has_run(member.id);
-        if let Some((cluster, awaited)) =
-            self.running().find_map(|cluster| Some((cluster, cluster.members.iter().find(is_awaited)?)))
+        // A silent member may be the only one that knows better.
+        let has_answered = |member: &Member| self.running().any(|cluster| cluster.member_id == member.id);
+        let is_complete = |cluster: &&RunningCluster| {
+            cluster.members.iter().all(|member| member.name.is_empty() || has_answered(member))
+        };
+        if let Some((cluster, awaited)) = self
+            .running()
+            .filter(is_complete)
+            .find_map(|cluster| Some((cluster, cluster.members.iter().find(is_awaited)?)))
         {
             return added(cluster, awaited.id);
         }

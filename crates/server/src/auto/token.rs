@@ -27,7 +27,7 @@ impl Token {
         self.is_default
     }
 
-    /// Recognizes a cluster in its backup, also after its members have changed; 0 for the default.
+    /// Recognizes a cluster in its backup, also after its members have changed. The default has 0, as have backups of 0.2.0.
     pub(crate) fn hash(&self) -> u64 {
         let tag = hmac::sign(&self.key, b"backup");
         if self.is_default { 0 } else { u64::from_le_bytes(*tag.as_ref().first_chunk().expect("it has 32 bytes")) }

@@ -8,7 +8,7 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_member::peer::{CLUSTER_HEADER, JOIN_PATH, URLS_HEADER, read_question};
+use quorate_member::peer::{JOIN_PATH, URLS_HEADER, read_question};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
@@ -86,8 +86,8 @@ async fn answer(
             Err((status, reason)) => refusal(status, reason),
         },
         (Port::Peer, _) => {
-            if let Some((cluster_id, urls)) = sender_of(request.headers()) {
-                shared.census.lock().hear_connection(cluster_id, urls);
+            if let Some(urls) = sender_of(request.headers()) {
+                shared.census.lock().hear_connection(urls);
             }
             unavailable("the member at this address has no data, and waits for a place in its cluster\n".to_owned())
         }
@@ -113,9 +113,8 @@ async fn answer_question(
     Ok(shared.census.lock().hear_question(&sender, request.emptiness).encode_to_vec())
 }
 
-/// The cluster and the peer URLs of a running member that connects.
-fn sender_of(headers: &HeaderMap) -> Option<(u64, Vec<String>)> {
-    let header = |name: &str| headers.get(name)?.to_str().ok();
-    let urls = header(URLS_HEADER)?.split(',').filter(|url| parse_url(url).is_ok()).map(str::to_owned).collect();
-    Some((u64::from_str_radix(header(CLUSTER_HEADER)?, 16).ok()?, urls))
+/// The peer URLs of a running member that connects.
+fn sender_of(headers: &HeaderMap) -> Option<Vec<String>> {
+    let urls = headers.get(URLS_HEADER)?.to_str().ok()?.split(',');
+    Some(urls.filter(|url| parse_url(url).is_ok()).map(str::to_owned).collect())
 }

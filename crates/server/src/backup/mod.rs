@@ -66,9 +66,8 @@ pub(crate) fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Resu
     let depot = quorate_depot::open(url, quorate_depot::Purpose::Upload).map_err(|error| error.to_string())?;
     let runs = quorate_backup::catalog::survey(&depot).map_err(|error| error.to_string())?;
 
-    let is_own = |manifest: &BackupManifest| {
-        manifest.cluster_id == cluster_id || token_hash != 0 && manifest.cluster_token_hash == token_hash
-    };
+    let is_own =
+        |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
     Ok(runs.iter().any(|run| !run.bases.is_empty() && run.manifest.as_ref().is_none_or(is_own)))
 }
 

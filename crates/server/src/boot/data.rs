@@ -279,7 +279,7 @@ fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyh
     config.verify_bootstrap().map_err(Error::msg)?;
     let (identity, _) = as_founder(config, Beginning::Empty);
     let beginning = runtime.block_on(join::check_new(config, dialer, identity.member_id, identity.cluster_id))?;
-    Ok(as_founder(config, beginning))
+    beginning.map_or_else(|| join_cluster(config, runtime, dialer), |beginning| Ok(as_founder(config, beginning)))
 }
 
 /// `--initial-cluster-state=existing`

@@ -1,6 +1,9 @@
 {{- if lt (int .Values.replicas) 1 }}
 {{- fail "replicas must be 1 or more" }}
 {{- end }}
+{{- if le (int64 .Values.quotaBytes) 0 }}
+{{- fail "quotaBytes must be a plain number of bytes" }}
+{{- end }}
 {{- if and .Values.auth.enabled (not .Values.auth.secretName) }}
 {{- fail "auth.enabled needs auth.secretName: a Secret with the passwords" }}
 {{- end }}

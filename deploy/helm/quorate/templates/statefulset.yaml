@@ -107,9 +107,18 @@ spec:
             - {name: metrics, containerPort: 2381}
           # A member that waits for its cluster, repairs its data or has no quorum is alive: a restart would not help it.
           startupProbe:
+            {{- if .Values.auth.enabled }}
+            # No pod is ready, and so in the Service, while its cluster is open to all. That includes one that was founded again.
+            exec:
+              command: [quorate, ctl, auth, apply, --unless-enabled, /etc/quorate/users/users.json]
+            periodSeconds: 5
+            timeoutSeconds: 60
+            failureThreshold: 1000000
+            {{- else }}
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
             failureThreshold: 60
+            {{- end }}
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
@@ -129,7 +138,15 @@ spec:
             {{- if .Values.backup.keySecret }}
             - {name: backup, mountPath: /etc/quorate/backup, readOnly: true}
             {{- end }}
+            {{- if .Values.auth.enabled }}
+            - {name: users, mountPath: /etc/quorate/users, readOnly: true}
+            - {name: passwords, mountPath: /etc/quorate/passwords, readOnly: true}
+            {{- end }}
       volumes:
+        {{- if .Values.auth.enabled }}
+        - {name: users, configMap: {name: {{ $name }}}}
+        - {name: passwords, secret: {secretName: {{ quote .Values.auth.secretName }}}}
+        {{- end }}
         - {name: peer-tls, secret: {secretName: {{ .Values.peerTls.secretName | default (printf "%s-peer-tls" $name) | quote }}}}
         {{- if .Values.tls.enabled }}
         - {name: tls, secret: {secretName: {{ include "quorate.tlsSecret" . | quote }}}}

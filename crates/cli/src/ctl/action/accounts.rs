@@ -10,9 +10,13 @@ use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
+use crate::ctl::settings::Identity;
 
 const ROOT: &str = "root";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
+/// Refusals that only a cluster with authentication gives.
+const NO_RIGHTS: [&str; 3] =
+    ["etcdserver: user name is empty", "etcdserver: user name not found", "etcdserver: permission denied"];
 
 /// A user, and the role of its name.
 #[derive(Debug, PartialEq)]
@@ -28,8 +32,27 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     let accounts = read_text(&path).and_then(|text| parse(&text, read_text));
     let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
 
-    let (mut client, _) = run.client().await?;
-    let is_enabled = client.ask(pb::AuthStatusRequest {}).await?.enabled;
+    let settings = run.settings()?;
+    if let Identity::Login { name, password } = &settings.identity
+        && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
+        && password != without_line_end(password)
+    {
+        return Err(Failure::input(format!(
+            "the password given for {name} ends in a line break, and would not log in again: remove the break"
+        )));
+    }
+
+    let mut client = Client::new(&settings).await?;
+    let is_once = run.values.is_set("unless-enabled");
+    let is_enabled = match client.ask(pb::AuthStatusRequest {}).await {
+        Ok(status) => status.enabled,
+        Err(error) if is_once && NO_RIGHTS.iter().any(|text| error.message.starts_with(text)) => true,
+        Err(error) => return Err(error.into()),
+    };
+    if is_enabled && is_once {
+        return write_out(b"Authentication is on already\n");
+    }
+
     let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
     let users = client.ask(pb::AuthUserListRequest {}).await?.users;
     for account in &accounts {
@@ -55,6 +78,16 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     if !is_enabled {
         client.ask(pb::AuthEnableRequest {}).await?;
     }
+    // A user that was made with --no-password takes a new password, but cannot log in with it.
+    for account in accounts.iter().filter(|account| users.contains(&account.name)) {
+        if !has_password(&mut client, account).await? {
+            return Err(Failure::failed(format!(
+                "the user {:?} cannot log in with its password. If it was made with --no-password, delete it, and apply the file again",
+                account.name
+            )));
+        }
+    }
+
     let names: Vec<&str> = accounts.iter().map(|account| account.name.as_str()).collect();
     write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
 }
@@ -85,6 +118,10 @@ async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), F
     Ok(())
 }
 
+fn without_line_end(text: &str) -> &str {
+    text.trim_end_matches(['\r', '\n'])
+}
+
 fn read_text(path: &str) -> Result<String, String> {
     let path_bytes = std::os::unix::ffi::OsStringExt::from_vec(word::bytes(path));
     std::fs::read_to_string::<std::ffi::OsString>(path_bytes)
@@ -108,7 +145,7 @@ fn parse(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Ve
 
 fn parse_account(name: &str, user: &Value, read: impl Fn(&str) -> Result<String, String>) -> Result<Account, String> {
     let file = user.get("password-file").and_then(Value::as_str).ok_or("password-file is missing")?;
-    let password = read(file)?.trim_end_matches(['\r', '\n']).to_owned();
+    let password = without_line_end(&read(file)?).to_owned();
     if name.is_empty() || password.is_empty() {
         return Err("the name or the password is empty".to_owned());
     }

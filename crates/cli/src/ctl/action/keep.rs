@@ -1,11 +1,21 @@
 //! `member keep`: removes the members that are not named, one after the other. It can be repeated.
 
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
 use quorate_proto::etcdserverpb as pb;
+use tokio::time::timeout;
 
 use super::replace::change;
+use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Reply;
+use crate::ctl::settings::Settings;
+
+/// A member that takes longer to list the members counts as silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `member keep`
 pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
@@ -25,14 +35,37 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
         )));
     }
 
-    // The member that was asked may be among those that leave, and goes last.
+    // The cluster takes a member that has just hung for connected, so each one is asked.
+    let probes = members.iter().map(|member| async { answers(client.settings(), member).await.then_some(member.id) });
+    let alive: Vec<u64> =
+        if leaving.is_empty() { Vec::new() } else { join_all(probes).await.into_iter().flatten().collect() };
+    let voters: Vec<_> = kept.iter().filter(|member| !member.is_learner).collect();
+    let silent: Vec<&str> =
+        voters.iter().filter(|member| !alive.contains(&member.id)).map(|member| member.name.as_str()).collect();
+    if !leaving.is_empty() && silent.len() * 2 >= voters.len() {
+        return Err(Failure::failed(format!(
+            "the members that stay would have no quorum: no answer at the client URLs of {}. Nothing was removed",
+            silent.join(", ")
+        )));
+    }
+
+    // Silent members go first, which costs no vote. The member that was asked may be among those that leave, and goes last.
     let asked = header.unwrap_or_default().member_id;
     let mut ids: Vec<u64> = leaving.iter().map(|member| member.id).collect();
-    ids.sort_by_key(|&id| id == asked);
+    ids.sort_by_key(|id| (*id == asked, alive.contains(id)));
     for id in ids {
         let reply = change(&mut client, pb::MemberRemoveRequest { id }).await?;
         let list = pb::MemberListResponse { header: reply.header, members: reply.members };
         printer.print(Reply::MemberChanged(id, "removed from", &list))?;
     }
     Ok(())
+}
+
+/// Whether this very member answers at its client URLs.
+async fn answers(settings: &Arc<Settings>, member: &pb::Member) -> bool {
+    let list = async {
+        let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_ur_ls.clone()).await.ok()?;
+        client.ask(pb::MemberListRequest { linearizable: false }).await.ok()?.header
+    };
+    timeout(ANSWER_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)
 }

@@ -26,6 +26,7 @@ pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
              \"readwrite\": [\"web/\"], \"read\": [\"config/\"]}}. Each user gets a role of its name with exactly these \
              prefixes. Other users and roles stay as they are. The command can be repeated.",
         )
+        .flags(&[Flag::new("unless-enabled", Kind::Bool, "do nothing if authentication is on already; needs no user")])
         .lesson("PROGRAM --user=root auth apply users.json"),
     AUTH_DISABLE,
     AUTH_ENABLE,

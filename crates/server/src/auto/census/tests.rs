@@ -78,9 +78,7 @@ fn empty_members_do_not_outvote_one_that_has_data() {
 #[test]
 fn a_member_that_connected_to_one_of_them_stops_all() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(census);
-    one.hear_connection(CLUSTER + 1, member(5).peer_ur_ls);
-    assert_eq!(one.others(), 2);
-    one.hear_connection(CLUSTER, member(4).peer_ur_ls);
+    one.hear_connection(member(4).peer_ur_ls);
     exchange(&mut two, &mut one);
     exchange(&mut one, &mut three);
     exchange(&mut two, &mut three);
@@ -106,7 +104,10 @@ fn members_with_other_settings_found_nothing() {
 fn a_member_that_was_added_by_hand_takes_its_id_unless_it_has_run() {
     let added = |cluster: &mut RunningCluster| cluster.members.push(Member { name: String::new(), ..member(4) });
     let mut fourth = census(4);
-    fourth.hear_reply(0, true, running(1, added));
+    for id in 1..=3 {
+        assert_eq!(fourth.verdict(), Verdict::Wait, "member {id} is silent");
+        fourth.hear_reply(id as usize - 1, true, running(id, added));
+    }
     assert!(matches!(fourth.verdict(), Verdict::Begin(Place::Added { member_id: 4, .. })));
     fourth.hear_reply(1, true, running(2, |cluster| cluster.heard.push(4)));
     assert_eq!(fourth.verdict(), Verdict::Wait);
