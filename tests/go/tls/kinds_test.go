@@ -185,21 +185,29 @@ func TestCommonNamesInOldEncodings(t *testing.T) {
 	w := withOpenssl(t, `
 for mask in 0x800 0x4; do
   key $mask; printf '[req]\ndistinguished_name=d\nstring_mask=MASK:%s\n[d]\n' $mask > mask.cnf
-  openssl req -config mask.cnf -new -key $mask.key -subj /CN=server | openssl x509 -req -CA ca.crt -CAkey ca.key -out $mask.crt
+  openssl req -config mask.cnf -new -key $mask.key -subj /CN=root | openssl x509 -req -CA ca.crt -CAkey ca.key -out $mask.crt
 done
 issue server ca subjectAltName=DNS:m0.etcd`)
 
 	OnBoth(t, func(t *testing.T, binary string) {
 		s := w.serve(t, binary, "server", "server.key")
 		s.Kill()
-		s.AddFlags("--client-cert-allowed-cn", "server")
+		s.AddFlags("--client-cert-auth")
 		s.Start("", "new")
 		s.AwaitReady()
-		for _, name := range []string{"0x800", "0x4"} {
-			if _, err := letIn(s, w.client(name)); err != nil {
-				t.Errorf("%s: %v", name, err)
+
+		as := func(name, line string) {
+			flags := []string{"--endpoints", s.ClientURL, "--insecure-skip-tls-verify", "--cert", w.file(name + ".crt"), "--key", w.file(name + ".key")}
+			if said, err := exec.Command(Programs(t).PeerControl, append(flags, strings.Fields(line)...)...).CombinedOutput(); err != nil {
+				t.Errorf("%s as %s: %v: %s", line, name, err, said)
 			}
 		}
+		as("server", "user add root --no-password")
+		as("server", "role add root")
+		as("server", "user grant-role root root")
+		as("server", "auth enable")
+		as("0x800", "put a b")
+		as("0x4", "put a b")
 	})
 }
 
