@@ -14,9 +14,9 @@ use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_node::api::NodeStatus;
 use quorate_proto::etcdserverpb::{
-    AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
-    AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGetResponse,
-    AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
+    AuthEnableRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,
+    AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest,
+    AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
 };
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::AuthTokenKeySet;
@@ -126,7 +126,7 @@ async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Res
     }
 }
 
-/// Sees to it that the cluster has a key for its tokens: the first log-in brings one, and the first one stands.
+/// Sees to it that the cluster has a key for its tokens: the first one that is proposed stands.
 async fn provide_token_key(call: &Authorized) -> Result<(), Status> {
     if call.reader().auth().token_key().is_some() {
         return Ok(());
@@ -188,6 +188,16 @@ pub(super) async fn change(call: &Authorized, operation: Operation) -> Result<By
     let applied = call.propose(operation).await?;
     tracing::info!("user-name" = user, "role-name" = role, "{text}");
     Ok(done(call, &applied))
+}
+
+pub(super) async fn enable(call: &Authorized, request: AuthEnableRequest) -> Result<Bytes, Status> {
+    let reply = change(call, Operation::AuthEnable(request)).await?;
+
+    // With the key in place, even the first login needs no quorum. If this fails, that login proposes one.
+    if call.authenticator().tokens.need_key() {
+        let _ = provide_token_key(call).await;
+    }
+    Ok(reply)
 }
 
 pub(super) fn user_get(call: &Authorized, request: &AuthUserGetRequest) -> Result<Bytes, Status> {

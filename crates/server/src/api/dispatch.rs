@@ -86,7 +86,7 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::Downgrade => handle!(downgrade::downgrade),
         Method::Backup => handle!(backup::backup),
 
-        Method::AuthEnable => handle!(change Operation::AuthEnable),
+        Method::AuthEnable => handle!(auth::enable),
         Method::AuthDisable => handle!(change Operation::AuthDisable),
         Method::AuthStatus => handle!(|call, message| auth::status(call, message)),
         Method::Authenticate => handle!(auth::authenticate),
