@@ -229,16 +229,35 @@ func TestApplyingUsersReadsTheirPasswordsBack(t *testing.T) {
 		said string
 	}{
 		{[]string{"auth", "apply", folder + "/users", "--user=root", "--password=secret\n"}, "ends in a line break"},
+		{[]string{"user", "add", "root", "--no-password"}, "created"},
 		{[]string{"user", "add", "web", "--no-password"}, "created"},
 		{[]string{"auth", "apply", folder + "/users"}, `"web" cannot log in`},
 		{[]string{"user", "delete", "web", "--user=root:secret"}, "deleted"},
-		{[]string{"auth", "apply", folder + "/users", "--unless-enabled"}, "on already"},
+		{[]string{"auth", "apply", folder + "/missing", "--unless-enabled"}, "on already"},
 		{[]string{"auth", "apply", folder + "/users", "--user=root:secret"}, "with the users web, root"},
 	} {
 		if text, _ := control(t, s, step.line...); !strings.Contains(text, step.said) {
 			t.Fatalf("%q: %s", step.line, text)
 		}
 	}
+}
+
+func TestTheFirstLoginNeedsNoQuorum(t *testing.T) {
+	a := newAutomatic(t, 2, "--bcrypt-cost=4")
+	a.found()
+	for _, line := range []string{"user add root:secret", "auth enable"} {
+		if text, code := control(t, a.Members[0], strings.Fields(line)...); code != 0 {
+			t.Fatalf("%s: %s", line, text)
+		}
+	}
+
+	a.wipe(a.Members[1])
+	Eventually(t, ReadyLimit, "a snapshot of the survivor", func() error {
+		if text, code := control(t, a.Members[0], "--user=root:secret", "snapshot", "save", t.TempDir()+"/last.db"); code != 0 {
+			return Wanted("%s", text)
+		}
+		return nil
+	})
 }
 
 func TestAutoRefusesStrangersAndTwins(t *testing.T) {

@@ -4,6 +4,8 @@
 //! member must have said that it is empty, or that it has seen no election. Each such word was given after this process started,
 //! and this process has not voted since. So the word stays good, even if that member founds the cluster a moment later.
 //!
+//! Silence takes the word back: the member may have been stopped to get its disk, or a restored folder.
+//!
 //! Members count only words that they exchange. Then a member that founds leaves no other one without its word.
 
 use super::Place;
@@ -100,8 +102,6 @@ impl Census {
         let Other { member, word } = &mut self.others[index];
         let (name, state) = match reply {
             Ok(JoinReply { name, state: Some(state) }) => (name, state),
-            // Silence takes no word back, but it ends the hope for a place from that member.
-            Ok(_) | Err(_) if matches!(word, Word::Empty | Word::Unelected { .. }) => return,
             Ok(_) => return *word = Word::None("its answer is not understood".to_owned()),
             Err(failure) => return *word = Word::None(failure),
         };

@@ -39,6 +39,8 @@ const LISTENING: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// How long a member may take to answer. A leader commits a change first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that founds closes its port for a moment. Only so long a failure is silence.
+const SILENCE: Duration = Duration::from_secs(1);
 /// The pause before the backup is listed again.
 const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 /// The least and the most time between two lines about the wait.
@@ -103,7 +105,14 @@ async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDial
             (census.urls(index), census.emptiness())
         };
         let is_mutual = emptiness.is_some();
-        (index, is_mutual, question(&urls, JoinRequest { emptiness, ..request.clone() }, dialer).await)
+        let (request, began) = (JoinRequest { emptiness, ..request.clone() }, Instant::now());
+        loop {
+            let reply = question(&urls, request.clone(), dialer).await;
+            if reply.is_ok() || began.elapsed() >= SILENCE {
+                return (index, is_mutual, reply);
+            }
+            sleep(ROUND_PAUSE).await;
+        }
     };
 
     let mut questions = FuturesUnordered::new();

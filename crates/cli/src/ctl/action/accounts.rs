@@ -1,5 +1,7 @@
 //! `auth apply`: makes the users of a file, and turns authentication on. It can be repeated, and changes only what differs.
 
+use std::sync::Arc;
+
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use quorate_store::range::prefix_end;
@@ -10,7 +12,7 @@ use crate::ctl::client::Client;
 use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
-use crate::ctl::settings::Identity;
+use crate::ctl::settings::{Identity, Settings};
 
 const ROOT: &str = "root";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
@@ -29,10 +31,13 @@ struct Account {
 /// `auth apply`
 pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     let [path] = run.exactly("auth apply needs the file with the users")?;
+    let settings = run.settings()?;
+    if run.values.is_set("unless-enabled") && is_enabled(&settings).await? {
+        return write_out(b"Authentication is on already\n");
+    }
+
     let accounts = read_text(&path).and_then(|text| parse(&text, read_text));
     let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
-
-    let settings = run.settings()?;
     if let Identity::Login { name, password } = &settings.identity
         && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
         && password != without_line_end(password)
@@ -43,18 +48,16 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     }
 
     let mut client = Client::new(&settings).await?;
-    let is_once = run.values.is_set("unless-enabled");
-    let is_enabled = match client.ask(pb::AuthStatusRequest {}).await {
-        Ok(status) => status.enabled,
-        Err(error) if is_once && NO_RIGHTS.iter().any(|text| error.message.starts_with(text)) => true,
-        Err(error) => return Err(error.into()),
-    };
-    if is_enabled && is_once {
-        return write_out(b"Authentication is on already\n");
+    let is_enabled = client.ask(pb::AuthStatusRequest {}).await?.enabled;
+    let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
+    let mut users = client.ask(pb::AuthUserListRequest {}).await?.users;
+
+    // Nothing tells whether root was made with --no-password. Such a root would lock everybody out, so it is made anew.
+    if !is_enabled && users.iter().any(|name| name == ROOT) {
+        client.ask(pb::AuthUserDeleteRequest { name: ROOT.to_owned() }).await?;
+        users.retain(|name| name != ROOT);
     }
 
-    let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
-    let users = client.ask(pb::AuthUserListRequest {}).await?.users;
     for account in &accounts {
         let name = || account.name.clone();
         if !roles.contains(&account.name) {
@@ -90,6 +93,15 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
 
     let names: Vec<&str> = accounts.iter().map(|account| account.name.as_str()).collect();
     write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
+}
+
+/// Whether authentication is on. It needs no user.
+async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
+    match Client::new(settings).await?.ask(pb::AuthStatusRequest {}).await {
+        Ok(status) => Ok(status.enabled),
+        Err(error) if NO_RIGHTS.iter().any(|text| error.message.starts_with(text)) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Setting a password ends the user's tokens, also if it is the same one.

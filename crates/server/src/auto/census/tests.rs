@@ -48,6 +48,15 @@ fn all_must_be_empty_and_a_member_that_only_answers_founds_too() {
 }
 
 #[test]
+fn a_member_that_has_fallen_silent_no_longer_counts_as_empty() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    exchange(&mut one, &mut two);
+    one.hear_reply(0, true, Err("no answer".to_owned()));
+    exchange(&mut one, &mut three);
+    assert_eq!(one.verdict(), Verdict::Wait);
+}
+
+#[test]
 fn an_objection_of_one_member_stops_all() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(census);
     three.object(Some("a backup".to_owned()));
