@@ -8,6 +8,10 @@ use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Times are cut to whole milliseconds, at the renewal and in each copy of a deadline. A lease lasts so much longer, so that it never
+/// ends before its TTL.
+const ROUNDING_MS: u64 = 5;
+
 /// A lease that the store has applied.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
@@ -236,7 +240,7 @@ impl LeaseClocks {
     /// Takes a lease whose time is over: its id and `renewals`. It comes again only after its deadline is set anew.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
-        let &(_, id) = by_deadline.first().filter(|(deadline_ms, _)| *deadline_ms <= now_ms)?;
+        let &(_, id) = by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(ROUNDING_MS) <= now_ms)?;
         by_deadline.pop_first();
         Some((id, self.by_id[&id].renewals))
     }

@@ -9,8 +9,6 @@ use crate::model::LeaseStep;
 use std::collections::BTreeMap;
 
 const NAME: &str = "lease";
-/// Members count whole milliseconds, at both ends.
-const ROUNDING_US: u64 = 2_000;
 
 /// What the scenario allows.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +26,7 @@ pub struct LeaseBounds {
 /// How long a lease lives at least from its grant or renewal on, when clocks are off by up to so many millionths, us.
 pub fn shortest_us(ttl_s: i64, drift_ppm: u64) -> u64 {
     let ttl_us = ttl_s as u64 * 1_000_000;
-    ttl_us - ttl_us / 1_000_000 * drift_ppm - ROUNDING_US
+    ttl_us - ttl_us / 1_000_000 * drift_ppm
 }
 
 /// Judges all steps of all leases, in the order of the log.
@@ -118,7 +116,7 @@ fn promises(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(),
 
 /// Whether this is a lease that existed during the call, and did not expire before the time that was told.
 fn keeps(life: &Life<'_>, call: &Call, told_us: u64, drift_ppm: u64) -> bool {
-    let promised_us = (call.invoked_us + told_us - told_us * 2 * drift_ppm / 1_000_000).saturating_sub(ROUNDING_US);
+    let promised_us = call.invoked_us + told_us - told_us * 2 * drift_ppm / 1_000_000;
     let lasts = |end: &LeaseEvent| {
         let is_early = matches!(end.step, LeaseStep::Expired(_)) && told_us > 0 && end.proposed_us < promised_us;
         end.applied_us >= call.invoked_us && !is_early
