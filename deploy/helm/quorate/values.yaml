@@ -10,6 +10,8 @@ image:
 
 # The number of members. Change it only with `helm upgrade`, which removes the members that go.
 replicas: 3
+# Stops all pods, and removes no member. Use it with --no-hooks.
+stopped: false
 
 clusterDomain: cluster.local
 

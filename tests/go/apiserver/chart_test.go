@@ -195,11 +195,10 @@ func TestTheChart(t *testing.T) {
 	i.await("quorate backup restore "+place+" --key-file=/etc/quorate/backup/key --data-dir=/data/restored --name=quorate-0 "+
 		"--initial-cluster=quorate-0="+peer+" --initial-advertise-peer-urls="+peer, "Restored", 1)
 	i.hooks = false
-	i.helm("storage.folder=restored")
-	for number := range 3 {
-		i.stop(podName(number), syscall.SIGTERM)
+	if i.helm("stopped=true"); len(i.running) > 0 {
+		t.Fatal("pods run on")
 	}
-	i.scale()
+	i.helm("stopped=false", "storage.folder=restored")
 	i.awaitAll()
 	i.await(get, "kept", 1)
 

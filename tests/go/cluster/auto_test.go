@@ -223,6 +223,8 @@ func TestApplyingUsersReadsTheirPasswordsBack(t *testing.T) {
 	user := `{"password-file": "` + folder + `/password"}`
 	Must(t, os.WriteFile(folder+"/password", []byte("secret\n"), 0o600))
 	Must(t, os.WriteFile(folder+"/users", []byte(`{"root": `+user+`, "web": `+user+`}`), 0o600))
+	Must(t, os.WriteFile(folder+"/other", []byte("other"), 0o600))
+	Must(t, os.WriteFile(folder+"/changed", []byte(`{"root": {"password-file": "`+folder+`/other"}, "web": `+user+`}`), 0o600))
 
 	for _, step := range []struct {
 		line []string
@@ -235,6 +237,8 @@ func TestApplyingUsersReadsTheirPasswordsBack(t *testing.T) {
 		{[]string{"user", "delete", "web", "--user=root:secret"}, "deleted"},
 		{[]string{"auth", "apply", folder + "/missing", "--unless-enabled"}, "on already"},
 		{[]string{"auth", "apply", folder + "/users", "--user=root:secret"}, "with the users web, root"},
+		{[]string{"auth", "apply", folder + "/changed", "--user=root:secret"}, "with the users web, root"},
+		{[]string{"user", "list", "--user=root:other"}, "web"},
 	} {
 		if text, _ := control(t, s, step.line...); !strings.Contains(text, step.said) {
 			t.Fatalf("%q: %s", step.line, text)

@@ -20,12 +20,18 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 pub enum FetchError {
     #[error("{0}")]
     Dial(#[from] DialError),
-    #[error("{0}")]
+    #[error("{}", http_text(.0))]
     Http(#[from] hyper::Error),
     #[error("{0}")]
     Body(Box<dyn std::error::Error + Send + Sync>),
     #[error("no answer in time")]
     Timeout(#[from] tokio::time::error::Elapsed),
+}
+
+/// With TLS 1.3, a client learns that its certificate was refused only when it reads.
+fn http_text(error: &hyper::Error) -> String {
+    let cause = std::error::Error::source(error).and_then(|cause| cause.downcast_ref());
+    cause.map_or_else(|| error.to_string(), quorate_net::tls::handshake_text)
 }
 
 /// An answer.

@@ -240,7 +240,8 @@ impl LeaseClocks {
     /// Takes a lease whose time is over: its id and `renewals`. It comes again only after its deadline is set anew.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
-        let &(_, id) = by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(ROUNDING_MS) <= now_ms)?;
+        let &(_, id) =
+            by_deadline.first().filter(|(deadline_ms, _)| deadline_ms.saturating_add(ROUNDING_MS) <= now_ms)?;
         by_deadline.pop_first();
         Some((id, self.by_id[&id].renewals))
     }

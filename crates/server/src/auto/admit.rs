@@ -106,7 +106,7 @@ impl Admitter {
             ));
         }
 
-        for change in step.changes {
+        for change in table.abandoned(|id| self.answers(id)).into_iter().chain(step.changes) {
             self.backend.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
                 CallError::Store(Error::TooManyLearners) => {
                     "another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)".to_owned()

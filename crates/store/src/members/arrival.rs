@@ -65,6 +65,14 @@ impl Membership {
         changes.push(addition);
         Ok(Step { predecessors, changes })
     }
+
+    /// The removals of attempts to rejoin that were given up: the learner is silent, and the voter of its name answers again. Such a
+    /// learner would keep every other one out.
+    pub fn abandoned(&self, answers: impl Fn(u64) -> bool) -> Vec<MemberChange> {
+        let is_back = |learner: u64| self.auto_promoted.get(&learner).is_some_and(|&voter| answers(voter));
+        let is_abandoned = |member: &&Member| self.is_rejoining(member.id) && !answers(member.id) && is_back(member.id);
+        self.iter().filter(is_abandoned).map(removal).collect()
+    }
 }
 
 fn removal(member: &Member) -> MemberChange {
@@ -83,6 +91,19 @@ mod tests {
 
     fn three() -> Membership {
         Membership::new([member(1, "a", "A"), member(2, "b", "B"), member(3, "c", "C")])
+    }
+
+    #[test]
+    fn only_a_silent_learner_whose_voter_is_back_is_abandoned() {
+        let mut table = three();
+        table.members.insert(4, Member { is_learner: true, ..member(4, "c", "C") });
+        table.auto_promoted.insert(4, 3);
+        assert_eq!(table.abandoned(|id| id != 4), [], "an operator has ordered this replacement");
+
+        table.rejoining.insert(4);
+        assert_eq!(table.abandoned(|id| id != 4), [removal(&member(4, "", ""))]);
+        assert_eq!(table.abandoned(|id| id < 3), []);
+        assert_eq!(table.abandoned(|_| true), []);
     }
 
     /// Each change as its action, its member, the voter that it replaces, and whether it rejoins.

@@ -8,7 +8,7 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   serviceName: {{ $name }}-peers
-  replicas: {{ int .Values.replicas }}
+  replicas: {{ ternary 0 (int .Values.replicas) .Values.stopped }}
   # The first members must start together. Updates still go pod by pod, and wait until each is ready.
   podManagementPolicy: Parallel
   minReadySeconds: 5

@@ -67,14 +67,17 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
             set_permissions(&mut client, account).await?;
         }
 
-        let password = account.password.clone();
-        if !users.contains(&account.name) {
-            client.ask(pb::AuthUserAddRequest { name: name(), password, ..Default::default() }).await?;
-        } else if !is_enabled || !has_password(&mut client, account).await? {
-            client.ask(pb::AuthUserChangePasswordRequest { name: name(), password, ..Default::default() }).await?;
+        let (password, is_new) = (account.password.clone(), !users.contains(&account.name));
+        if is_new {
+            client
+                .ask(pb::AuthUserAddRequest { name: name(), password: password.clone(), ..Default::default() })
+                .await?;
         }
         if !client.ask(pb::AuthUserGetRequest { name: name() }).await?.roles.contains(&account.name) {
             client.ask(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
+        }
+        if !is_new && (!is_enabled || !has_password(&mut client, account).await?) {
+            client.ask(pb::AuthUserChangePasswordRequest { name: name(), password, ..Default::default() }).await?;
         }
     }
 
