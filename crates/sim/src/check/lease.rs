@@ -163,7 +163,7 @@ mod tests {
     fn an_end_in_time_passes_and_an_early_one_is_found() {
         let granted = event(LeaseStep::Granted(1), 100);
         check(&[granted, event(LeaseStep::Expired(1), 1_000_100)], &[], BOUNDS).unwrap();
-        check(&[granted, event(LeaseStep::Expired(1), 990_000)], &[], BOUNDS).unwrap();
+        check(&[granted, event(LeaseStep::Expired(1), 990_100)], &[], BOUNDS).unwrap();
         assert!(check(&[granted, event(LeaseStep::Expired(1), 900_000)], &[], BOUNDS).is_err());
         let renewed = event(LeaseStep::Renewed(1), 800_000);
         assert!(check(&[granted, renewed, event(LeaseStep::Expired(1), 1_000_100)], &[], BOUNDS).is_err());

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_testing::Loss;
 
-/// The pause between two questions of a member without data, us.
+/// The least pause between two questions of a member without data, us.
 const QUESTION_PAUSE_US: u64 = 30_000;
 
 impl World {
@@ -55,7 +55,9 @@ impl World {
         if self.belongs(member) {
             return;
         }
-        self.after(QUESTION_PAUSE_US, Event::AskForPlace { member });
+        // With equal pauses, one member could always ask while the other one's question is open.
+        let pause_us = QUESTION_PAUSE_US + self.operator_random.below(QUESTION_PAUSE_US);
+        self.after(pause_us, Event::AskForPlace { member });
 
         let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
         let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
