@@ -280,8 +280,8 @@ func TestAdviceFitsTheCause(t *testing.T) {
 	for advice, flags := range map[string][]string{
 		"start a member":             {"http://" + Address(t)},
 		"with --cacert":              {secure.ClientURL, "--cacert", strangers.File},
-		"give --cert and --key":      {secure.ClientURL, "--cacert", authority.File},
-		"refuses the client":         {secure.ClientURL, "--cacert", authority.File, "--cert", bad.CertFile, "--key", bad.KeyFile},
+		"--cert":                     {secure.ClientURL, "--cacert", authority.File},
+		"client certificate":         {secure.ClientURL, "--cacert", authority.File, "--cert", bad.CertFile, "--key", bad.KeyFile},
 		"certificate for this name":  {"https://" + misnamed.Endpoint(), "--cacert", authority.File},
 		"https://":                   {"http://" + secure.Endpoint()},
 		"http://":                    {"https://" + plain.Endpoint()},

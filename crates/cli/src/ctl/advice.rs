@@ -45,9 +45,11 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
         &["frame too large"],
         "that port does not speak gRPC in plain text: use the client port (usually 2379), with https:// if it has TLS",
     ),
+    // With TLS 1.3, the end of the connection can overtake the alert that refuses a certificate.
     (
         &["EOF", "connection reset", "broken pipe"],
-        "the other side closed the connection: check http:// against https://, and that this is the client port. The member's log may say more",
+        "the other side closed the connection: check http:// against https://, that this is the client port, and with TLS the client \
+         certificate (--cert, --key). The member's log may say more",
     ),
     (&["unreachable", "no route"], "there is no route to that address: check --endpoints and the network"),
 ];
