@@ -17,7 +17,7 @@ pub const STORE: &str = "store";
 /// The log, in the member's folder; `--wal-dir` is that folder itself, wherever it lies.
 const WAL: &str = "wal";
 
-/// What stands in `member/snap/db`.
+/// The text of the file `member/snap/db`.
 const NOTE_FOR_SCRIPTS: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
                                 and a copy of it is no backup: use `etcdctl snapshot save`.\n";
 

@@ -22,7 +22,7 @@ pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(),
 /// Answers a member without data. It is given the request's body, and whether the sender showed a trusted certificate.
 pub type Admission = Arc<dyn Fn(Bytes, bool) -> BoxFuture<'static, Result<Bytes, (StatusCode, String)>> + Send + Sync>;
 
-/// What the server answers for the peer port.
+/// The server's handlers for requests to the peer port.
 #[derive(Clone)]
 pub struct Services {
     pub promotion: Promotion,

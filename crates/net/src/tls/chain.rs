@@ -96,7 +96,7 @@ fn check_signer(certificate: &X509Certificate<'_>) -> Result<(), webpki::Error> 
     if is_authority && may_sign { Ok(()) } else { Err(webpki::Error::EndEntityUsedAsCa) }
 }
 
-/// What a certificate in the file of authorities must meet, although it needs no signature.
+/// Checks the validity, critical extensions and usage of a trusted certificate, which needs no signature.
 fn check_trusted(certificate: &X509Certificate<'_>, now: UnixTime, shown: Shown) -> Result<(), webpki::Error> {
     let (validity, now_s) = (certificate.validity(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
     if !(validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now_s) {

@@ -1,4 +1,4 @@
-//! What a member without data knows of the others, and whether it may found a cluster.
+//! The census collects the answers of the other members, and decides whether a member without data may found a cluster.
 //!
 //! A founder takes its id of `--initial-cluster`. That is safe only if no vote or acknowledgement was given under this id, so every
 //! member must have said that it is empty, or that it has seen no election. Each such word was given after this process started,
@@ -18,7 +18,7 @@ use quorate_store::members::share_url;
 /// The most members that are asked. Beyond that no cluster is founded.
 const OTHERS_MAX: usize = 64;
 
-/// What to do now.
+/// The next step of a member without data.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
     Begin(Place),
@@ -193,7 +193,7 @@ impl Census {
         }
     }
 
-    /// What this member waits for.
+    /// The reason for this member's wait, for the log and `/readyz`.
     pub(super) fn reason(&self) -> String {
         let states = self.others.iter().filter_map(|Other { member, word }| {
             let state = match word {

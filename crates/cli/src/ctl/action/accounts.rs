@@ -52,7 +52,7 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
     let mut users = client.ask(pb::AuthUserListRequest {}).await?.users;
 
-    // Nothing tells whether root was made with --no-password. Such a root would lock everybody out, so it is made anew.
+    // The API does not show whether root has a password. A root without one locks everybody out, so the command recreates it.
     if !is_enabled && users.iter().any(|name| name == ROOT) {
         client.ask(pb::AuthUserDeleteRequest { name: ROOT.to_owned() }).await?;
         users.retain(|name| name != ROOT);
