@@ -14,8 +14,8 @@ const LINE_LENGTH_MAX: usize = 400;
 /// The marks with which `go test -v` says whose lines follow.
 const GO_MARKS: [&str; 4] = ["=== RUN ", "=== NAME ", "=== CONT ", "=== PAUSE "];
 
-/// How lines begin that are in a Go test's place and not its own words: the results of subtests, a server's log.
-const NOT_SAID: [&str; 2] = ["--- ", "{\"level\""];
+/// These lines in a Go test's output are left out: the results of subtests, and a server's log below the level of errors.
+const NOT_SAID: [&str; 4] = ["--- ", "{\"level\":\"debug", "{\"level\":\"info", "{\"level\":\"warn"];
 
 /// How pytest, Node's runner and Maven begin the line that names a failure.
 const NAMED: [&str; 4] = ["FAILED ", "ERROR ", "not ok ", "[ERROR] "];

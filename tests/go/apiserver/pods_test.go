@@ -93,7 +93,10 @@ func (l *kubelet) volume(pod, name string, spec podSpec) string {
 			files = l.data("configmaps", volume.ConfigMap.Name)
 		}
 		for file, content := range files {
-			Must(l.t, os.WriteFile(filepath.Join(folder, file), []byte(content), 0o600))
+			// A kubelet replaces a file in one step, since the container may be reading it.
+			next := filepath.Join(l.folder, "next")
+			Must(l.t, os.WriteFile(next, []byte(content), 0o600))
+			Must(l.t, os.Rename(next, filepath.Join(folder, file)))
 		}
 	}
 	return folder
