@@ -9,7 +9,7 @@ use quorate_member::peer::{Admission, Transport};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::join_reply::State;
-use quorate_proto::quoratepb::{JoinReply, RunningCluster};
+use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
 use quorate_store::error::Error;
 use quorate_store::feature_level::FeatureLevel;
 use quorate_store::members::share_url;
@@ -45,15 +45,15 @@ pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport, fou
         let admitter = admitter.clone();
         Box::pin(async move {
             let (sender, request) = admitter.token.check(body, has_certificate)?;
-            let state = Some(State::Running(admitter.answer(sender, FeatureLevel(request.level)).await));
+            let state = Some(State::Running(admitter.answer(sender, &request).await));
             Ok(JoinReply { name: admitter.backend.identity().name.clone(), state }.encode_to_vec().into())
         })
     })
 }
 
 impl Admitter {
-    async fn answer(&self, sender: Member, level: FeatureLevel) -> RunningCluster {
-        let (admitted_id, refusal) = match self.add(sender, level).await {
+    async fn answer(&self, sender: Member, request: &JoinRequest) -> RunningCluster {
+        let (admitted_id, refusal) = match self.add(sender, request).await {
             Ok(id) => (id, String::new()),
             Err(refusal) => (0, refusal),
         };
@@ -73,13 +73,17 @@ impl Admitter {
     }
 
     /// Adds the sender as a learner, and returns its new id.
-    async fn add(&self, sender: Member, level: FeatureLevel) -> Result<u64, String> {
+    async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, String> {
         self.check_own_part()?;
+        if !request.wants_place {
+            return Err("it leads, and is asked for a place next".to_owned());
+        }
+
         let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
         self.backend.read_barrier().await.map_err(|error| error.to_string())?;
 
         let (table, cluster_level) = (self.backend.reader().membership(), self.backend.reader().feature_level());
-        if level < cluster_level {
+        if FeatureLevel(request.level) < cluster_level {
             return Err(cluster_level.requirement());
         }
 

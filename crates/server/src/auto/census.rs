@@ -81,6 +81,12 @@ impl Census {
         self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: members() })
     }
 
+    /// Whether this member asks the leader to add it. A member that may still found must not ask: its question could arrive after it
+    /// has founded, and the leader would remove the founder as the predecessor of the sender.
+    pub(super) fn wants_place(&self) -> bool {
+        !self.is_first || self.running().next().is_some()
+    }
+
     /// Answers another member without data.
     pub(super) fn hear_question(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
         let state =

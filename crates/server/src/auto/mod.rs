@@ -82,6 +82,7 @@ pub(crate) async fn find_place(
         member: Some(own.clone()),
         level: FeatureLevel::NEWEST.0,
         emptiness: None,
+        wants_place: false,
     };
     let census = Arc::new(Mutex::new(Census::new(own, first, cluster_id)));
 
@@ -100,12 +101,14 @@ pub(crate) async fn find_place(
 async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDialer) -> Place {
     let ask_one = async |index: usize, pause: Duration| {
         sleep(pause).await;
-        let (urls, emptiness) = {
+        let (urls, request) = {
             let census = census.lock();
-            (census.urls(index), census.emptiness())
+            let (emptiness, wants_place) = (census.emptiness(), census.wants_place());
+            (census.urls(index), JoinRequest { emptiness, wants_place, ..request.clone() })
         };
-        let is_mutual = emptiness.is_some();
-        let (request, began) = (JoinRequest { emptiness, ..request.clone() }, Instant::now());
+        let is_mutual = request.emptiness.is_some();
+
+        let began = Instant::now();
         loop {
             let reply = question(&urls, request.clone(), dialer).await;
             if reply.is_ok() || began.elapsed() >= SILENCE {

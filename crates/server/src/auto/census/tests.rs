@@ -121,3 +121,19 @@ fn a_member_that_was_added_by_hand_takes_its_id_unless_it_has_run() {
     fourth.hear_reply(1, true, running(2, |cluster| cluster.heard.push(4)));
     assert_eq!(fourth.verdict(), Verdict::Wait);
 }
+
+#[test]
+fn a_member_asks_for_a_place_only_when_it_cannot_found() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(census);
+    exchange(&mut one, &mut two);
+    assert!(!one.wants_place());
+
+    one.hear_reply(0, true, running(2, |cluster| cluster.is_unelected = true));
+    assert!(!one.wants_place());
+
+    one.hear_reply(0, true, running(2, |_| {}));
+    exchange(&mut one, &mut three);
+    assert!(one.wants_place());
+    assert_eq!(one.verdict(), Verdict::Wait);
+    assert!(census(4).wants_place(), "a member that the flags do not name can only join");
+}
