@@ -2,7 +2,7 @@
 //!
 //! Owns how keys are derived and used. Invariant: no two pieces are encrypted with the same key, so a nonce is never needed.
 
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 

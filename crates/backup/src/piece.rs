@@ -189,7 +189,7 @@ pub(crate) fn kind_of(head: &BackupPiece) -> Result<Kind, PieceError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     fn press(key: Option<&[u8]>) -> Press {
         let key = key.map(|secret| Key::of(secret).expect("long enough"));

@@ -1,16 +1,16 @@
-//! What `/etc/resolv.conf` says: who is asked, for which names, and how patiently.
+//! Reads `/etc/resolv.conf`: the name servers, the search domains and the timeouts.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The port of name servers.
 const PORT: u16 = 53;
-/// What holds where nothing is said, as in Go and the C library.
-const PATIENCE_SECONDS: u64 = 5;
+/// These are the defaults of Go and the C library.
+const TIMEOUT_SECONDS: u64 = 5;
 const ATTEMPTS: usize = 2;
 const DOTS_MIN: usize = 1;
-/// Larger values are taken for these, as in the C library.
-const PATIENCE_SECONDS_MAX: u64 = 30;
+/// Larger values are cut to these, as in the C library.
+const TIMEOUT_SECONDS_MAX: u64 = 30;
 const ATTEMPTS_MAX: usize = 5;
 const DOTS_MIN_MAX: usize = 15;
 
@@ -23,7 +23,7 @@ pub(super) struct Configuration {
     /// A name with as many dots is first taken for a whole one.
     dots_min: usize,
     /// How long one server is waited for.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// How often each server is asked.
     pub(super) attempts: usize,
 }
@@ -32,7 +32,7 @@ impl Configuration {
     pub(super) fn read(text: &str) -> Self {
         let mut servers = Vec::new();
         let mut search = Vec::new();
-        let (mut dots_min, mut patience, mut attempts) = (DOTS_MIN, PATIENCE_SECONDS, ATTEMPTS);
+        let (mut dots_min, mut timeout, mut attempts) = (DOTS_MIN, TIMEOUT_SECONDS, ATTEMPTS);
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
@@ -50,7 +50,7 @@ impl Configuration {
                         let Ok(value) = value.parse::<usize>() else { continue };
                         match name {
                             "ndots" => dots_min = value.min(DOTS_MIN_MAX),
-                            "timeout" => patience = (value as u64).clamp(1, PATIENCE_SECONDS_MAX),
+                            "timeout" => timeout = (value as u64).clamp(1, TIMEOUT_SECONDS_MAX),
                             "attempts" => attempts = value.clamp(1, ATTEMPTS_MAX),
                             _ => {}
                         }
@@ -62,7 +62,7 @@ impl Configuration {
         if servers.is_empty() {
             servers.push(SocketAddr::from(([127, 0, 0, 1], PORT)));
         }
-        Self { servers, search, dots_min, patience: Duration::from_secs(patience), attempts }
+        Self { servers, search, dots_min, timeout: Duration::from_secs(timeout), attempts }
     }
 
     /// The whole names that a name may stand for, in the order to ask.
@@ -87,7 +87,7 @@ mod tests {
                     options ndots:5 timeout:0 attempts:9 rotate edns0 ndots:x\n";
         let read = Configuration::read(text);
         assert_eq!(read.servers, ["10.0.0.1:53".parse().expect("an address"), "[::1]:53".parse().expect("an address")]);
-        assert_eq!((read.patience, read.attempts, read.dots_min), (Duration::from_secs(1), ATTEMPTS_MAX, 5));
+        assert_eq!((read.timeout, read.attempts, read.dots_min), (Duration::from_secs(1), ATTEMPTS_MAX, 5));
         assert_eq!(read.whole_names("_s._tcp.x"), ["_s._tcp.x.a.b.", "_s._tcp.x.c.", "_s._tcp.x."]);
         assert_eq!(
             read.whole_names("_s._tcp.x.y.z.w"),

@@ -25,7 +25,7 @@ use quorate_store::feature_level::FeatureLevel;
 use quorate_store::outcome::Reply;
 use quorate_store::reader::StoreReader;
 use quorate_text::duration_text;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

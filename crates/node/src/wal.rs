@@ -19,7 +19,7 @@ use quorate_proto::quoratepb::LogEntry;
 use quorate_store::disk::{Disk, DiskFile};
 use quorate_store::error::DiskError;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::io;
 use std::sync::Arc;
 

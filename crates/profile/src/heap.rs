@@ -6,7 +6,7 @@ use crate::machine::{Registers, Walker};
 use crate::report::Profile;
 use crate::stacks::{STACKS_MAX, Table};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::io;

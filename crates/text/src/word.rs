@@ -67,7 +67,7 @@ pub fn os_string(word: &str) -> OsString {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rand::{RngCore, SeedableRng, rngs::StdRng};
+    use rand::{Rng, SeedableRng, rngs::StdRng};
 
     #[test]
     fn bytes_there_and_back() {

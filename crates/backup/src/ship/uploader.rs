@@ -15,7 +15,7 @@ use crate::object::ReadBack;
 use crate::piece::PieceError;
 use crate::retention::{self, Pruned};
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention};
-use rand::RngCore;
+use rand::Rng;
 
 /// Between two uploads while there are changes, ms.
 const UPLOAD_INTERVAL_MS: u64 = 2_000;

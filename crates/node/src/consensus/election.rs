@@ -6,7 +6,7 @@
 use super::Consensus;
 use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// Followers ask for votes so many ticks after each other: enough for an election within a machine room.

@@ -12,7 +12,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rand::RngCore;
+use rand::Rng;
 use ring::hmac;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -9,7 +9,6 @@ use quorate_backup::ship::{Now, Shipper};
 use quorate_depot::{Purpose, open};
 use quorate_net::thread::work_behind;
 use quorate_proto::quoratepb::BackupOrder;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::Instant;
@@ -89,7 +88,7 @@ impl Chores {
 fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Result<()> {
     let (started, depot) = (Instant::now(), open(&order.url, Purpose::Upload)?);
     let moment = runtime.block_on(backup.backend.moment())?;
-    let press = &mut Press { key: backup.member.key.clone(), random: StdRng::from_os_rng() };
+    let press = &mut Press { key: backup.member.key.clone(), random: rand::make_rng::<StdRng>() };
     let bytes = base::write(&depot, order, backup.member.cluster_id, &moment, unix_s(&backup.backend), press)?;
 
     let (revision, took) = (moment.checkpoint().revision, quorate_text::duration_text(started.elapsed()));

@@ -10,7 +10,6 @@ use quorate_depot::{Objects, Purpose, open};
 use quorate_folder::reading_disk::ReadingDisk;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,7 +92,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let (begun, url, reader) = (Instant::now(), order.url.clone(), backup.backend.reader());
     let (root, name) = backup.folders.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
-    let mut shipper = Shipper::new(backup.member.clone(), order, log, StdRng::from_os_rng());
+    let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
     let mut depot = open(&url, Purpose::Upload).map_err(Closed);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
 

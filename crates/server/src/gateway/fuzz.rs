@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, TxnRequest, Wa
 use quorate_text::json::Escapes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Requests that are right, for one message type each.
 const SEEDS: [(&MessageDescriptor, &str); 4] = [

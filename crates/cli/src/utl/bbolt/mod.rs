@@ -135,7 +135,7 @@ fn format(name: &str) -> Result<Format, Failure> {
         "ascii-encoded" => quote,
         "hex" => hex,
         "bytes" => word::from_bytes,
-        "redacted" => |bytes| format!("<redacted len:{} sha256:{:x}>", bytes.len(), Sha256::digest(bytes)),
+        "redacted" => |bytes| format!("<redacted len:{} sha256:{}>", bytes.len(), hex(&Sha256::digest(bytes))),
         _ => return Err(Failure::failed(format!("unsupported format: {}", quote(&word::bytes(name))))),
     })
 }
