@@ -7,7 +7,7 @@ use super::bulk::{self, BULK_EXAMPLES, BulkArguments};
 use super::compare::{COMPARE_EXAMPLES, CompareArguments, Plan};
 use super::payload::{STAMP_BYTES, Shape, digits};
 use super::schedule::{Limit, Pace};
-use crate::ctl::client::{TlsFiles, Verification};
+use crate::ctl::transport::{TlsFiles, Verification};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
 use std::path::{Path, PathBuf};

@@ -5,7 +5,8 @@
 //! handshake.
 
 use super::arguments::Access;
-use crate::ctl::client::{AUTH_IS_OFF, Route, TOKEN_KEY, Tls, connect as connect_to};
+use crate::ctl::client::{AUTH_IS_OFF, Route, TOKEN_KEY, connect as connect_to};
+use crate::ctl::transport::Tls;
 use anyhow::{Context as _, anyhow};
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;

@@ -6,7 +6,7 @@
 //! A general client costs as much for a small request as the server under test, and a generator that shares its
 //! processors with the server then measures itself.
 
-use crate::ctl::client::Stream;
+use crate::ctl::transport::Stream;
 use bytes::{Buf, BytesMut};
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

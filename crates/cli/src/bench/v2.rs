@@ -10,7 +10,7 @@ use super::connect::route;
 use super::exchange::Exchange;
 use super::schedule::{Schedule, Slot};
 use super::tally::Tally;
-use crate::ctl::client::{Target, Tls, dial_for_http1};
+use crate::ctl::transport::{Target, Tls, dial_for_http1};
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -26,11 +26,13 @@ pub(crate) enum Selection<Action: 'static> {
     Run(&'static Action, Values),
     /// Print this to the standard output and succeed.
     Help(String),
-    /// Print this to the standard error and succeed, as etcd's tools do for an unknown help topic.
-    UnknownTopic(String),
     /// Print this to the standard error and fail with exit code 1.
     Refuse(Refusal),
 }
+
+/// The text for an unknown help topic. etcd's tools print it to the standard error, and succeed.
+#[derive(Debug)]
+pub(crate) struct UnknownTopic(pub(crate) String);
 
 /// Why words cannot be read as a command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -66,15 +68,19 @@ pub(crate) fn select<Action>(root: &'static Command<Action>, program: &str, argu
 }
 
 /// Answers `help WORDS`: the help of the command that the words name.
-pub(crate) fn help_topic<Action>(root: &'static Command<Action>, program: &str, topic: &[String]) -> Selection<Action> {
+pub(crate) fn help_topic<Action>(
+    root: &'static Command<Action>,
+    program: &str,
+    topic: &[String],
+) -> Result<String, UnknownTopic> {
     match find(root, program, topic) {
-        Ok((path, _)) => Selection::Help(usage::help(&path, program)),
+        Ok((path, _)) => Ok(usage::help(&path, program)),
         Err(_) => {
             let words: Vec<String> = topic.iter().map(|word| backquote(word)).collect();
             // As in etcd's tools, without the flag for help.
             let usage = usage::usage(&[root], program);
             let usage: String = usage.split_inclusive('\n').filter(|line| !line.starts_with("  -h, --help ")).collect();
-            Selection::UnknownTopic(format!("Unknown help topic [{}]\n{usage}", words.join(" ")))
+            Err(UnknownTopic(format!("Unknown help topic [{}]\n{usage}", words.join(" "))))
         }
     }
 }
@@ -210,7 +216,6 @@ mod tests {
         let actual = match select(&SUBJECT, "etcdctl", &arguments) {
             Selection::Run(action, values) => format!("run {action} {}", values.words.join(" ")),
             Selection::Help(_) => "help".to_owned(),
-            Selection::UnknownTopic(text) => text,
             Selection::Refuse(refusal) => refusal.to_string(),
         };
         assert_eq!(actual.trim_end(), expected, "{line}");

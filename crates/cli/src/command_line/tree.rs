@@ -106,6 +106,11 @@ impl<Action> Command<Action> {
         self
     }
 
+    /// Returns the subcommand of this name, which must exist.
+    pub(crate) fn child(&self, name: &str) -> &'static Self {
+        self.children.iter().find(|child| child.name() == name).expect("the program names its own command")
+    }
+
     /// The word it is called by.
     pub(crate) fn name(&self) -> &'static str {
         self.usage.split(' ').next().unwrap_or_default()

@@ -74,7 +74,9 @@ pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) ->
         text.push_str(&format!("\nUse \"{full_name} [command] --help\" for more information about a command.\n"));
     }
     // Where the summaries name the tool, it is by etcd's name.
-    text.replace(&format!("`{} ", path[0].name()), &format!("`{program} "))
+    let name = path[0].name();
+    let text = text.replace(&format!("`{name} "), &format!("`{program} "));
+    text.replace(&format!("version of {name}"), &format!("version of {program}"))
 }
 
 /// The words of a command, such as `quorate ctl lease grant`.

@@ -9,11 +9,15 @@ mod advice;
 pub(crate) mod client;
 mod entry;
 pub(crate) mod failure;
+mod invocation;
+pub(crate) mod password;
 pub(crate) mod print;
 mod settings;
+pub(crate) mod transport;
 mod tree;
+pub(crate) mod watch_reply;
 
-pub(crate) use action::{interrupt, password};
+pub(crate) use action::interrupt;
 pub use entry::main;
 pub(crate) use entry::manual_pages;
 

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use super::client::{Discovery, Tls, TlsFiles, Verification, ignore_plain};
 use super::failure::Failure;
 use super::print::Format;
+use super::transport::{Discovery, Tls, TlsFiles, Verification, ignore_plain};
 use quorate_text::flags::{Flag, Hint, Kind, Values};
 use quorate_text::{duration_text, parse_duration};
 

@@ -11,23 +11,17 @@ mod members;
 mod recipes;
 mod utility;
 
-use super::entry::Invocation;
-use super::failure::Failure;
+use super::invocation::{Action, OWN_PROGRAM};
 use super::settings;
-use crate::command_line::tree::{AsyncAction, Command};
+use crate::command_line::tree::Command;
 use accounts::{AUTH, OWN_AUTH, ROLE, USER};
 use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
-use keys::{COMPACTION, HISTORY, OWN_GET, REVISION, ROLLBACK, TXN};
-pub(crate) use keys::{DEL, GET, PUT, WATCH};
+use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
 use members::{MEMBER, OWN_MEMBER};
 use quorate_text::flags::{Flag, Hint, Kind};
 use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, REGISTER};
-pub(crate) use utility::COMPLETION_ONLY;
 use utility::{CHECK, COMPLETION, HELP, MAKE_MIRROR, MAN, OPTIONS, VERSION};
-
-/// What runs for a command.
-pub(crate) type Action = &'static dyn AsyncAction<Invocation, Failure>;
 
 /// A command that does something. The type of `action` lets callers name any `async fn`.
 const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Command<Action> {
@@ -52,9 +46,6 @@ const UTILITY: &str = "Utility commands";
 const CONSISTENCY: Flag = Flag::new("consistency", Kind::Text, "Linearizable(l) or Serializable(s)")
     .or("l")
     .offering(Hint::OneOf(&["l", "s"]));
-
-/// The command path under this program's own name.
-pub(crate) const OWN_PROGRAM: &str = "quorate ctl";
 
 /// The root of the tree for a program of this name: under its own, this one has commands that etcdctl has not.
 pub(crate) fn root(program: &str) -> &'static Command<Action> {

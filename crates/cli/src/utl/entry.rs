@@ -2,16 +2,15 @@
 //!
 //! Not here: how words are read (`command_line`), the tree of commands (`tree`), what they do.
 
+use super::action::{Action, OWN_PROGRAM};
 use super::backup;
-use super::tree::{Action, ROOT};
-use crate::command_line::select::{Refusal, Selection, help_topic, select, usage_for};
+use super::tree::ROOT;
+use crate::command_line::select::{Refusal, Selection, UnknownTopic, help_topic, select, usage_for};
 use crate::command_line::tree::Command;
 use crate::command_line::{Called, complete, manual, shell};
 use crate::ctl::client::API_VERSION;
 use crate::ctl::failure::Failure;
 use quorate_text::flags::Values;
-
-pub(super) const OWN_PROGRAM: &str = "quorate utl";
 
 pub(crate) fn manual_pages() -> Vec<manual::Page> {
     manual::pages(&ROOT, OWN_PROGRAM)
@@ -46,7 +45,13 @@ fn choose(root: &'static Command<Action>, program: &'static str, arguments: &[St
     };
     let misused = |message| refuse(&Refusal { message, advice: usage_for(root, program, arguments) }, program);
     match action {
-        Action::Help => show(help_topic(root, program, &values.words), program),
+        Action::Help => {
+            match help_topic(root, program, &values.words) {
+                Ok(text) => print!("{text}"),
+                Err(UnknownTopic(text)) => eprint!("{text}"),
+            }
+            0
+        }
         Action::Version => {
             if program == OWN_PROGRAM {
                 println!("quorate version: {}", env!("CARGO_PKG_VERSION"));
@@ -93,10 +98,6 @@ fn show(selection: Selection<Action>, program: &str) -> i32 {
         Selection::Run(..) => 0,
         Selection::Help(text) => {
             print!("{text}");
-            0
-        }
-        Selection::UnknownTopic(text) => {
-            eprint!("{text}");
             0
         }
         Selection::Refuse(refusal) => refuse(&refusal, program),

@@ -4,6 +4,7 @@
 //! Not here: anything that speaks to a running member (`ctl`), and the work on files (`quorate_folder`,
 //! `quorate_backend`). The invariant: a command that is listed works, and one that changes something says what.
 
+mod action;
 mod backup;
 mod bbolt;
 mod check;

@@ -1,6 +1,6 @@
 //! `snapshot status` and `snapshot restore`.
 
-use super::entry::OWN_PROGRAM;
+use super::action::OWN_PROGRAM;
 use super::folders::{cluster, ensure_file, folders, io_text, next_step, path, revision_bump};
 use super::log;
 use super::output;

@@ -2,33 +2,12 @@
 //!
 //! Not here: what they do. The invariant: names and texts of commands that etcdutl has are etcdutl's.
 
+use super::action::{Action, run};
 use super::{bbolt, check, etcd_only, hash, import, recover, snapshot};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
-use crate::ctl::failure::Failure;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
-use quorate_text::flags::{Flag, Hint, Kind, Values};
-
-/// What a command does.
-#[derive(Clone, Copy)]
-pub(super) enum Action {
-    Help,
-    Version,
-    /// Writes the script by which a shell completes commands and flags.
-    Completion,
-    /// A command whose flags and words are judged first.
-    Run {
-        /// Flags that must be given.
-        required: &'static [&'static str],
-        /// How many words it takes, if that is fixed.
-        words: Option<usize>,
-        run: fn(&Values) -> Result<(), Failure>,
-    },
-}
-
-pub(super) const fn run(run: fn(&Values) -> Result<(), Failure>) -> Action {
-    Action::Run { required: &[], words: None, run }
-}
+use quorate_text::flags::{Flag, Hint, Kind};
 
 pub(super) const BUMP_REVISION: Flag =
     Flag::new("bump-revision", Kind::Uint, "How much to increase the latest revision after restore");

@@ -1,8 +1,9 @@
 //! `user`, `role` and `auth`.
 
 use super::Exit;
+use super::context::{Context, name_and_password};
 use super::http::{Answer, Asked, Client};
-use super::run::{Context, expect_json, name_and_password};
+use super::listing::expect_json;
 use super::show::{print, text};
 use quorate_store::v2::clean_url;
 use quorate_text::percent::escaped;

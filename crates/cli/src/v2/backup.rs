@@ -4,7 +4,7 @@
 //! can be started beside the member that it was taken from.
 
 use super::Exit;
-use super::run::Context;
+use super::context::Context;
 use quorate_folder::build::ensure_vacant;
 use quorate_folder::initial_cluster::NewCluster;
 use quorate_folder::layout::Folders;

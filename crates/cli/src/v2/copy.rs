@@ -3,9 +3,9 @@
 //! Not here: users and roles, whose passwords no API tells. The invariant: with `--follow`, no change of the source
 //! between the listing and the first event is missed; without, the target has what the source had at one index.
 
+use super::context::{Context, name_and_password};
 use super::http::{Answer, Asked, Client};
 use super::keys::{Change, change, request, with_form};
-use super::run::{Context, name_and_password};
 use super::show::{self, is_dir, print, text};
 use super::watch::{Events, listen};
 use super::{Exit, SERVER};

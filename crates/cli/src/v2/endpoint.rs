@@ -2,7 +2,7 @@
 
 use super::Exit;
 use super::flags::Given;
-use crate::ctl::client::{Discovery, ignore_plain, look_up};
+use crate::ctl::transport::{Discovery, ignore_plain, look_up};
 use quorate_text::quote;
 
 /// Where etcdctl looks when nobody says anything.

@@ -1,12 +1,16 @@
 //! `cluster-health`.
 
+use super::context::Context;
 use super::http::{Asked, Client};
-use super::members::{listed, urls};
-use super::run::{Context, HEALTH_PAUSE};
+use super::listing::{listed, urls};
 use super::show::{print, text};
 use super::watch::listen;
 use super::{Exit, SERVER, UNHEALTHY};
 use serde_json::Value;
+use std::time::Duration;
+
+/// How long `cluster-health --forever` rests.
+const HEALTH_PAUSE: Duration = Duration::from_secs(10);
 
 /// What a member's page says, or why it says nothing.
 async fn is_healthy(client: &Client, url: &str, deadline: Option<tokio::time::Instant>) -> Result<bool, String> {

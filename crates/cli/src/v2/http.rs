@@ -2,7 +2,8 @@
 //!
 //! Not here: what is asked for. The invariant: credentials are sent only to endpoints that flags or the cluster named.
 
-use crate::ctl::client::{Route, Tls, dial_for_http1};
+use crate::ctl::client::Route;
+use crate::ctl::transport::{Tls, dial_for_http1};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The commands for keys and directories.
 
+use super::context::Context;
 use super::http::Asked;
-use super::run::Context;
 use super::show::{self, Reply, is_dir, text};
 use super::{Exit, SERVER, USAGE};
 use quorate_store::v2::clean;

@@ -1,27 +1,12 @@
 //! `member`: who the members are, and changes of them.
 
 use super::Exit;
-use super::http::{Asked, Client, Fault};
-use super::run::{Context, expect_json};
+use super::context::Context;
+use super::http::Asked;
+use super::listing::{expect_json, listed, urls};
 use super::show::{print, text};
 use quorate_text::urls::parse;
 use serde_json::{Value, json};
-use tokio::time::Instant;
-
-/// The members as the cluster lists them.
-///
-/// # Errors
-/// No answer, or another than a list.
-pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, Fault> {
-    let answer = client.ask(&Asked::new("GET", "/v2/members"), deadline).await?;
-    Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
-}
-
-/// The URLs that a member lists under a name.
-pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
-    let urls = member[name].as_array().into_iter().flatten();
-    urls.filter_map(|url| Some(url.as_str()?.to_owned())).collect()
-}
 
 pub(super) async fn list(context: Context) -> Result<(), Exit> {
     if !context.words().is_empty() {

@@ -7,6 +7,7 @@
 
 mod accounts;
 mod backup;
+mod context;
 mod copy;
 mod endpoint;
 mod flags;
@@ -14,6 +15,7 @@ mod health;
 mod help;
 pub(crate) mod http;
 mod keys;
+mod listing;
 mod members;
 mod run;
 mod show;

@@ -2,8 +2,8 @@
 //!
 //! Not here: what they do.
 
+use super::context::Context;
 use super::flags::{Flag, Kind};
-use super::run::Context;
 use super::{Exit, accounts, backup, copy, health, keys, members, watch};
 use crate::command_line::tree::AsyncAction;
 

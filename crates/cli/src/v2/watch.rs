@@ -1,9 +1,9 @@
 //! `watch` and `exec-watch`.
 
 use super::Exit;
+use super::context::Context;
 use super::http::Asked;
 use super::keys::{key_of, request};
-use super::run::Context;
 use super::show::{self, Reply, is_dir, text};
 use crate::ctl::interrupt::Interrupt;
 use quorate_text::word;

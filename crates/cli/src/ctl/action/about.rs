@@ -2,18 +2,18 @@
 //!
 //! Not here: the texts of single commands. The invariant: none of them needs a server.
 
-use crate::command_line::select;
+use crate::command_line::select::{UnknownTopic, help_topic};
 use crate::ctl::client::API_VERSION;
-use crate::ctl::entry::{Invocation, finish};
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::{Invocation, OWN_PROGRAM};
 use crate::ctl::print::write_out;
-use crate::ctl::{settings, tree};
+use crate::ctl::settings;
 use quorate_net::version::ETCD;
 use quorate_text::flags::Flag;
 
 /// `version`
 pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
-    if run.program == tree::OWN_PROGRAM {
+    if run.program == OWN_PROGRAM {
         write_out(format!("quorate version: {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     }
     write_out(format!("etcdctl version: {ETCD}\nAPI version: {API_VERSION}\n").as_bytes())
@@ -28,8 +28,11 @@ pub(crate) async fn options(_: Invocation) -> Result<(), Failure> {
 
 /// `help`
 pub(crate) async fn help(run: Invocation) -> Result<(), Failure> {
-    match finish(select::help_topic(tree::root(run.program), run.program, run.words()), run.program) {
-        0 => Ok(()),
-        code => Err(Failure::new(code, "")),
+    match help_topic(run.root, run.program, run.words()) {
+        Ok(text) => write_out(text.as_bytes()),
+        Err(UnknownTopic(text)) => {
+            eprint!("{text}");
+            Ok(())
+        }
     }
 }

@@ -9,8 +9,8 @@ use quorate_text::{io_text, word};
 use serde_json::Value;
 
 use crate::ctl::client::Client;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::{Identity, Settings};
 

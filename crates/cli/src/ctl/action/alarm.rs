@@ -5,8 +5,8 @@
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::Reply;
 
 /// `alarm list`

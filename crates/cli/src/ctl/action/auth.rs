@@ -5,8 +5,8 @@
 use quorate_proto::etcdserverpb as pb;
 
 use crate::ctl::client::{Client, Deadline};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{CallError, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Reply, write_out};
 
 const ROOT: &str = "root";

@@ -11,8 +11,8 @@ use quorate_text::{counted, duration_text};
 use std::time::Duration;
 use tokio::time::Instant;
 
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::retention::{Given, describe};
 

@@ -6,8 +6,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::ctl::client::check_names;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 
 /// `downgrade validate`
 pub(crate) async fn validate(run: Invocation) -> Result<(), Failure> {

@@ -10,8 +10,8 @@ use super::interrupt::Interrupt;
 use super::lock::{SESSION_TTL_SECONDS, canceled, hold};
 use super::queue::await_turn;
 use crate::ctl::client::{Client, Session};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Printer, Reply};
 
 /// `elect`

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::alarm;
 use super::interrupt::Interrupt;
 use crate::ctl::client::{Call, Client};
-use crate::ctl::entry::{Invocation, printer};
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::OWN_PROGRAM;
+use crate::ctl::invocation::{Invocation, printer};
 use crate::ctl::print::{EndpointHealth, Format, Reply, write_out};
 use crate::ctl::settings::Settings;
-use crate::ctl::tree::OWN_PROGRAM;
 use quorate_text::{duration_text, parse_uint};
 
 /// The shortest pause between two rounds of `health --watch`.

@@ -9,10 +9,11 @@ use quorate_proto::mvccpb::{Event, event::EventType};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
-use crate::ctl::client::{Client, Watch, WatchReply};
-use crate::ctl::entry::Invocation;
+use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Reply, write_out};
+use crate::ctl::watch_reply::WatchReply;
 use quorate_text::{quote, word};
 
 /// How often the server is asked whether that was all: it says nothing while it still reads.

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use super::replace::change;
 use crate::ctl::client::Client;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::Reply;
 use crate::ctl::settings::Settings;
 

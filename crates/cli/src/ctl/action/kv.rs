@@ -14,8 +14,8 @@ use quorate_proto::etcdserverpb::{self as pb};
 use super::pages::range_of;
 use super::revision::{point, revision_of};
 use crate::ctl::client::{Client, Deadline};
-use crate::ctl::entry::{Invocation, printer};
 use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::invocation::{Invocation, printer};
 use crate::ctl::print::{Format, Printer, Reply};
 use crate::point::Point;
 use crate::restored::Restored;
@@ -303,7 +303,7 @@ mod tests {
     use quorate_text::flags::Flag;
 
     fn get(line: &str) -> Result<pb::RangeRequest, Failure> {
-        range_request(&read(tree::GET.flags, line))
+        range_request(&read(tree::ROOT.child("get").flags, line))
     }
 
     fn read(flags: &'static [Flag], line: &str) -> Values {
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn puts_need_a_value_from_somewhere() {
-        let put = |line: &str| put_request(&read(tree::PUT.flags, line), ValueSource::WordsOnly);
+        let put = |line: &str| put_request(&read(tree::ROOT.child("put").flags, line), ValueSource::WordsOnly);
         assert_eq!(put("a b c --lease 1f --prev-kv").map(|request| (request.lease, request.prev_kv)), Ok((31, true)));
         assert_eq!(put("a").expect_err("no value").code, 128);
         assert!(put("a --ignore-value").is_ok());

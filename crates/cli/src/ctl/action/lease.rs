@@ -9,8 +9,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::ctl::client::{Client, KeepAlive, NO_LEASE};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Reply, write_out};
 use quorate_text::{lease_text, parse_int};
 

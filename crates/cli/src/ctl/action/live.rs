@@ -10,8 +10,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::pages::range_of;
-use crate::ctl::client::{Client, Watch, WatchReply};
+use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::watch_reply::WatchReply;
 use quorate_text::word;
 
 /// The keys with a prefix.

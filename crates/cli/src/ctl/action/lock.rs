@@ -8,10 +8,10 @@ use super::interrupt::Interrupt;
 use super::queue::{await_turn, leave};
 use crate::child;
 use crate::ctl::client::{Client, Session};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::Reply;
-use crate::ctl::tree::OWN_PROGRAM;
 use quorate_store::queue::Place;
 use quorate_text::word;
 

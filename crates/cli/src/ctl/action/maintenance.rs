@@ -4,8 +4,8 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use quorate_text::parse_int;
 

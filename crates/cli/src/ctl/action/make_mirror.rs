@@ -13,13 +13,14 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::{Event, event::EventType};
 
 use super::pages::{Pages, range_of};
-use super::password;
 use super::same_cluster::is_same_cluster;
-use crate::ctl::client::{Call, Client, TlsFiles, Watch};
-use crate::ctl::entry::Invocation;
+use crate::ctl::client::{Call, Client, Watch};
 use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::password;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::{identity, tls};
+use crate::ctl::transport::TlsFiles;
 use quorate_text::flags::Values;
 use quorate_text::word;
 

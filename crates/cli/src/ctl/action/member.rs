@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_text::urls::parse;
 
 use crate::ctl::client::check_names;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::Reply;
 use quorate_text::parse_uint;
 

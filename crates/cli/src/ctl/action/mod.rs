@@ -26,7 +26,6 @@ pub(crate) mod maintenance;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod pages;
-pub(crate) mod password;
 pub(crate) mod queue;
 pub(crate) mod replace;
 pub(crate) mod revision;

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::member::{check_urls, member_id, peer_urls};
 use crate::ctl::client::{Call, Client};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{CallError, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Printer, Reply};
 
 /// How long the old member may stay on the list once the new one has its vote.

@@ -6,8 +6,8 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
 
 use crate::ctl::client::Client;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::point::{Point, unix_s};
 use quorate_backup::choice::time;

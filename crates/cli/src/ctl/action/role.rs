@@ -6,8 +6,8 @@
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Reply, simple};
 use quorate_store::range::prefix_end;
 use quorate_text::flags::Values;

@@ -14,10 +14,11 @@ use super::live::{Live, as_events};
 use super::lock::canceled;
 use super::queue::take;
 use crate::child;
-use crate::ctl::client::{Client, NO_LEASE, Session, WatchReply};
-use crate::ctl::entry::Invocation;
+use crate::ctl::client::{Client, NO_LEASE, Session};
 use crate::ctl::failure::{CallError, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Printer, Reply, write_out};
+use crate::ctl::watch_reply::WatchReply;
 use quorate_text::word;
 
 /// How long to wait before registering again when that failed.

@@ -6,15 +6,14 @@
 use std::path::Path;
 
 use crate::command_line::{manual, shell, usage};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
-use crate::ctl::tree;
 
 /// `completion`
 pub(crate) async fn completion(run: Invocation) -> Result<(), Failure> {
     let script = shell::write(run.words(), run.program).map_err(|message| {
-        let usage = usage::usage(&[tree::root(run.program), &tree::COMPLETION_ONLY], run.program);
+        let usage = usage::usage(&[run.root, run.root.child("completion")], run.program);
         Failure::failed(format!("{message}\n{usage}"))
     })?;
     write_out(script.as_bytes())
@@ -24,7 +23,7 @@ pub(crate) async fn completion(run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn man(run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("man command accepts no arguments")?;
     let folder = Path::new(run.values.text("dir"));
-    let pages = manual::pages(tree::root(run.program), run.program);
+    let pages = manual::pages(run.root, run.program);
     manual::write(folder, &pages).map_err(Failure::failed)?;
     write_out(format!("{} manual pages written to {}\n", pages.len(), folder.display()).as_bytes())
 }

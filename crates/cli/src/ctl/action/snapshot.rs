@@ -12,10 +12,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use crate::ctl::client::{Client, Deadline, before};
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::write_out;
-use crate::ctl::tree::OWN_PROGRAM;
 use crate::progress::Progress;
 use quorate_folder::lock::is_found_at;
 use quorate_text::word;

@@ -12,13 +12,12 @@ use super::kv::{self, ValueSource};
 use super::{comparison, line};
 use crate::command_line::tree::Command;
 use crate::command_line::usage;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::{Action, Invocation};
 use crate::ctl::print::{Reply, write_out};
-use crate::ctl::tree::{self, Action};
 use quorate_text::flags::{Flag, Values};
 
-static OPERATIONS: [(&str, Command<Action>); 3] = [("get", tree::GET), ("put", tree::PUT), ("del", tree::DEL)];
+const OPERATIONS: [&str; 3] = ["get", "put", "del"];
 
 /// `txn`
 pub(crate) async fn txn(mut run: Invocation) -> Result<(), Failure> {
@@ -30,9 +29,9 @@ pub(crate) async fn txn(mut run: Invocation) -> Result<(), Failure> {
     prompt("compares:\n")?;
     let compare = read_part(&mut input, parse_condition)?;
     prompt("success requests (get, put, del):\n")?;
-    let success = read_part(&mut input, parse_operation)?;
+    let success = read_part(&mut input, |line| parse_operation(run.etcdctl_root, line))?;
     prompt("failure requests (get, put, del):\n")?;
-    let failure = read_part(&mut input, parse_operation)?;
+    let failure = read_part(&mut input, |line| parse_operation(run.etcdctl_root, line))?;
     drop(input);
     let reply = client.call(pb::TxnRequest { compare, success, failure }, None).await?;
     printer.print(Reply::Txn(&reply))
@@ -57,7 +56,7 @@ fn parse_condition(line: &str) -> Result<Compare, Failure> {
     comparison::parse(line).map_err(Failure::input)
 }
 
-fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
+fn parse_operation(root: &'static Command<Action>, line: &str) -> Result<RequestOp, Failure> {
     let words = line::split(line).map_err(|fault| Failure::input(fault.to_string()))?;
     let [name, arguments @ ..] = words.as_slice() else { return Err(invalid(line)) };
     if arguments.is_empty() {
@@ -65,12 +64,13 @@ fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
     }
     // The start of a name is enough, as for commands; the names begin differently.
     let is_meant = |operation: &str| !name.is_empty() && operation.starts_with(name.as_str());
-    let Some((operation, command)) = OPERATIONS.iter().find(|(operation, _)| is_meant(operation)) else {
+    let Some(operation) = OPERATIONS.iter().find(|operation| is_meant(operation)) else {
         return Err(invalid(line));
     };
+    let command = root.child(operation);
     let flags: Vec<&'static Flag> = command.flags.iter().collect();
     let values = Values::read(&flags, arguments).map_err(|_| {
-        let usage = usage::usage(&[&tree::ROOT, command], "");
+        let usage = usage::usage(&[root, command], "");
         eprintln!("{usage}");
         invalid(line)
     })?;
@@ -93,6 +93,10 @@ fn invalid(line: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
+        super::parse_operation(&crate::ctl::tree::ROOT, line)
+    }
 
     #[test]
     fn operations() {

@@ -6,10 +6,10 @@
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;
 
-use super::password;
 use crate::ctl::client::check_names;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::Failure;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::password;
 use crate::ctl::print::{Reply, write_out};
 
 /// `user add`

@@ -11,11 +11,11 @@ use tokio::sync::{broadcast, mpsc};
 use super::line;
 use super::pages::range_of;
 use crate::child;
-use crate::ctl::client::{Client, Watch, WatchReply};
-use crate::ctl::entry::Invocation;
+use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Printer, Reply, write_out};
-use crate::ctl::tree;
+use crate::ctl::watch_reply::WatchReply;
 use quorate_text::flags::{Fault, Flag, Values};
 use quorate_text::quote;
 use quorate_text::word;
@@ -36,7 +36,7 @@ pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
     if run.values.is_set("interactive") {
         check_variables(&variable)?;
         let (client, printer) = run.client().await?;
-        return interactive(client, printer, &variable).await;
+        return interactive(client, printer, run.etcdctl_root.child("watch").flags, &variable).await;
     }
     let wish = match Wish::read(&run.values, &variable) {
         // What is wrong with the settings is told before what is wrong with the range.
@@ -146,6 +146,7 @@ async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) ->
 async fn interactive(
     client: Client,
     printer: Printer,
+    flags: &'static [Flag],
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(), Failure> {
     let (lines, mut typed) = mpsc::channel(LINES_AHEAD_MAX);
@@ -174,7 +175,7 @@ async fn interactive(
             }
         };
         let line = line.map_err(|fault| Failure::input(format!("error reading watch request line: {fault}")))?;
-        match Typed::read(&line, variable)? {
+        match Typed::read(&line, flags, variable)? {
             Typed::Watch(wish) => {
                 let watch = Watch::new(client.clone(), wish.create).asked_by(progress.subscribe());
                 watches.push(async move { follow(watch, printer, &wish.command).await });
@@ -196,7 +197,7 @@ enum Typed {
 }
 
 impl Typed {
-    fn read(line: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
+    fn read(line: &str, flags: &'static [Flag], variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
         let words = line::split(line).map_err(|fault| Failure::input(fault.to_string()))?;
         match words.first().map(String::as_str) {
             None => Ok(Self::Nonsense(format!("Invalid command: {line} (watch and progress supported)"))),
@@ -205,7 +206,7 @@ impl Typed {
                 Ok(Self::Nonsense(format!("Invalid command {line} (command type or key is not provided)")))
             }
             Some("watch") => {
-                let flags: Vec<&'static Flag> = tree::WATCH.flags.iter().collect();
+                let flags: Vec<&'static Flag> = flags.iter().collect();
                 let values = Values::read(&flags, &words[1..]).map_err(|fault| match fault {
                     Fault::Help => Failure::arguments("help requested"),
                     Fault::Message(message) => Failure::arguments(message),
@@ -228,9 +229,10 @@ impl Typed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ctl::tree;
 
     fn read(line: &str, variables: &[(&str, &str)]) -> Result<Wish, Failure> {
-        let flags: Vec<&'static Flag> = tree::WATCH.flags.iter().collect();
+        let flags: Vec<&'static Flag> = tree::ROOT.child("watch").flags.iter().collect();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let values = Values::read(&flags, &words).expect("readable flags");
         let find = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
@@ -269,7 +271,7 @@ mod tests {
     #[test]
     fn typed_lines() {
         let nonsense = |text: &str| Ok(Typed::Nonsense(text.to_owned()));
-        let read = |line: &str| Typed::read(line, &|_| None);
+        let read = |line: &str| Typed::read(line, tree::ROOT.child("watch").flags, &|_| None);
         assert_eq!(read(""), nonsense("Invalid command:  (watch and progress supported)"));
         assert_eq!(read("foo"), nonsense("Invalid command foo (only support watch)"));
         assert_eq!(read("watch"), nonsense("Invalid command watch (command type or key is not provided)"));
@@ -279,7 +281,9 @@ mod tests {
         assert_eq!((wish.create.key.as_ref(), wish.create.start_revision), (&b"a b"[..], 4));
         assert_eq!(wish.command, ["echo"]);
         assert_eq!(read("watch --rev 4"), Err(Failure::arguments("bad number of arguments")));
-        let with_key = |line: &str| Typed::read(line, &|name| (name == KEY_VARIABLE).then(|| "k".to_owned()));
+        let with_key = |line: &str| {
+            Typed::read(line, tree::ROOT.child("watch").flags, &|name| (name == KEY_VARIABLE).then(|| "k".to_owned()))
+        };
         let Ok(Typed::Watch(wish)) = with_key("watch") else { panic!("no watch") };
         assert_eq!(wish.create.key.as_ref(), b"k");
         let message = "bad number of arguments (found conflicting environment key)";

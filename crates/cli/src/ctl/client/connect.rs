@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint};
 
-use super::dial::{DialError, connector};
-use super::target::{Protection, Socket, Target};
-use super::tls::Tls;
 use crate::ctl::settings::Settings;
+use crate::ctl::transport::Tls;
+use crate::ctl::transport::{DialError, connector};
+use crate::ctl::transport::{Protection, Socket, Target};
 
 /// HTTP/2 flow control windows, of a stream and of the connection, in bytes.
 const WINDOW_BYTES: u32 = 16 * 1024 * 1024;

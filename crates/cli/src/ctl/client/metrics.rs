@@ -11,8 +11,8 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 
 use super::connect::Route;
-use super::dial::dial_for_http1;
 use crate::ctl::settings::Settings;
+use crate::ctl::transport::dial_for_http1;
 
 /// The largest page of metrics that is read.
 const PAGE_BYTES_MAX: usize = 64 << 20;

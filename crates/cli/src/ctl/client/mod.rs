@@ -5,12 +5,8 @@
 
 mod call;
 mod connect;
-mod dial;
 mod metrics;
 mod session;
-mod srv;
-mod target;
-mod tls;
 mod watch;
 
 use std::sync::Arc;
@@ -24,19 +20,14 @@ use tonic::transport::Channel;
 
 pub(crate) use call::Call;
 pub(crate) use connect::{Route, connect};
-pub(crate) use dial::{Stream, dial_for_http1};
 pub(crate) use metrics::{metric, metrics_page};
-pub(crate) use quorate_dns::look_up;
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
-pub(crate) use srv::{Discovery, ignore_plain};
-pub(crate) use tls::{Tls, TlsFiles, Verification};
-pub(crate) use watch::{Watch, WatchReply};
+pub(crate) use watch::Watch;
 
 use self::call::Repeat;
-use self::dial::DialError;
-pub(crate) use self::target::Target;
 use super::failure::{self, CallError, Failure, NO_ANSWER};
 use super::settings::{Identity, Settings};
+use super::transport::{DialError, Target};
 use quorate_text::quote;
 use quorate_text::word;
 

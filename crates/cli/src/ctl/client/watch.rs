@@ -8,12 +8,12 @@ use std::time::Duration;
 use futures::SinkExt;
 use futures::channel::mpsc;
 use quorate_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
-use quorate_proto::mvccpb::Event;
 use tokio::sync::broadcast;
 use tonic::Streaming;
 
 use super::Client;
 use crate::ctl::failure::CallError;
+use crate::ctl::watch_reply::WatchReply;
 
 /// How many requests of one watch may wait to be sent.
 const REQUESTS_WAITING_MAX: usize = 4;
@@ -23,25 +23,6 @@ const RESUME_PAUSE: Duration = Duration::from_millis(100);
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The reason for a watch that the server ended without saying why.
 const UNEXPLAINED: &str = "etcdserver: mvcc: required revision is a future revision";
-
-/// What a watch delivers.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct WatchReply {
-    /// None for a watch that was refused at its creation.
-    pub(crate) header: Option<pb::ResponseHeader>,
-    pub(crate) events: Vec<Event>,
-    /// From which revision on events are left, for a watch that begins below it; else zero.
-    pub(crate) compact_revision: i64,
-    /// Why the server ended the watch; None while it goes on.
-    pub(crate) ended: Option<String>,
-}
-
-impl WatchReply {
-    /// Whether it only says up to which revision everything has been delivered.
-    pub(crate) fn is_progress(&self) -> bool {
-        self.events.is_empty() && self.ended.is_none()
-    }
-}
 
 type Stream = (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
 

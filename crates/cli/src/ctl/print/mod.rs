@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorate_proto::descriptor::{Described, MessageDescriptor};
 use quorate_proto::etcdserverpb as pb;
 
-use super::client::WatchReply;
+use super::watch_reply::WatchReply;
 
 use super::failure::{self, Failure};
 use crate::output;

@@ -36,7 +36,7 @@ const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(4).1;
 
 pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(OWN_GET_FLAGS) };
 
-pub(crate) const GET: Command<Action> =
+pub(super) const GET: Command<Action> =
     leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", &kv::get)
         .group(KEY_VALUE)
         .flags(GET_FLAGS)
@@ -46,7 +46,7 @@ pub(crate) const GET: Command<Action> =
         );
 
 /// `put`; also an operation of a transaction.
-pub(crate) const PUT: Command<Action> = leaf(
+pub(super) const PUT: Command<Action> = leaf(
     "put [options] <key> <value> (<value> can also be given from stdin)",
     "Puts the given key into the store",
     &kv::put,
@@ -74,7 +74,7 @@ Without a <value>, and without --ignore-value, the value is read from standard i
 .lesson("PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json");
 
 /// `del`; also an operation of a transaction.
-pub(crate) const DEL: Command<Action> =
+pub(super) const DEL: Command<Action> =
     leaf("del [options] <key> [range_end]", "Removes the specified key or range of keys [key, range_end)", &kv::delete)
         .group(KEY_VALUE)
         .flags(&[
@@ -157,7 +157,7 @@ are keys on leases. `history` shows the revisions of a key. After a compaction o
 .lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
 
 /// `watch`; also a line of its own interactive form.
-pub(crate) const WATCH: Command<Action> = leaf(
+pub(super) const WATCH: Command<Action> = leaf(
     "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
     "Watches events stream on keys or prefixes",
     &watch::watch,

@@ -60,9 +60,6 @@ pub(super) const CHECK: Command<Action> =
             .lesson("PROGRAM check perf --load=m"),
     ]);
 
-/// `completion`; its usage is part of its errors.
-pub(crate) static COMPLETION_ONLY: Command<Action> = COMPLETION;
-
 pub(super) const COMPLETION: Command<Action> = script::completion::<Action>(&shell::completion).group(UTILITY);
 
 pub(super) const MAKE_MIRROR: Command<Action> = leaf(

@@ -8,7 +8,8 @@ use crate::command_line::tree::Command;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use crate::restored::KEY_FILE;
 use crate::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
-use crate::utl::tree::{Action, BUMP_REVISION, MARK_COMPACTED, run};
+use crate::utl::action::{Action, run};
+use crate::utl::tree::{BUMP_REVISION, MARK_COMPACTED};
 use quorate_text::flags::{Flag, Kind};
 
 const TO: Flag =

@@ -5,8 +5,8 @@
 mod buckets;
 mod pages;
 
+use super::action::{Action, run};
 use super::folders::{io_text, path};
-use super::tree::{Action, run};
 use crate::command_line::tree::Command;
 use crate::ctl::failure::Failure;
 use quorate_backend::bbolt::{self, FileError, Reader};

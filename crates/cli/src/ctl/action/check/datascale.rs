@@ -10,8 +10,8 @@ use super::load::Load;
 use super::memory::resident_bytes;
 use super::{Workload, check_empty, clients, compact, defragment, delete, random_key};
 use crate::ctl::action::interrupt::Interrupt;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use quorate_text::word;
 

@@ -13,8 +13,8 @@ use super::load::{Load, Stats};
 use super::{AFTERWARDS, Workload, check_empty, clients, compact, defragment, delete, random_key};
 use crate::ctl::action::interrupt::Interrupt;
 use crate::ctl::client::Client;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use quorate_text::word;
 

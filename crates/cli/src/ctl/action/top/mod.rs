@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use super::interrupt::Interrupt;
 use crate::ctl::client::Client;
-use crate::ctl::entry::Invocation;
 use crate::ctl::failure::{self, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, write_out};
 use keys::Keys;
 use look::Look;

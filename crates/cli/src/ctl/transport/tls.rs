@@ -9,7 +9,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::dial::{Stream, Transport};
+use super::stream::{Stream, Transport};
 use quorate_net::tls::{Authorities, Protocol, TlsSettings, client_config, handshake_text};
 use quorate_text::word;
 

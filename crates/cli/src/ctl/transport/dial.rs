@@ -14,18 +14,11 @@ use tokio::sync::oneshot;
 use tonic::codegen::http::Uri;
 use tower::{Service, service_fn};
 
+use super::stream::{Stream, Transport};
 use super::target::{Socket, Target};
 use super::tls::Tls;
 use quorate_net::tls::handshake_text;
 use quorate_text::{io_text, urls::host_and_port};
-
-/// Bytes in both directions.
-pub(crate) trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<Any: AsyncRead + AsyncWrite + Send + Unpin> Transport for Any {}
-
-/// A stream to a server, of whichever kind.
-pub(crate) type Stream = Box<dyn Transport>;
 
 /// Why a server could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,0 +1,23 @@
+//! One reply of a watch, as the client delivers it and the printer shows it.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::Event;
+
+/// What a watch delivers.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct WatchReply {
+    /// None for a watch that was refused at its creation.
+    pub(crate) header: Option<pb::ResponseHeader>,
+    pub(crate) events: Vec<Event>,
+    /// From which revision on events are left, for a watch that begins below it; else zero.
+    pub(crate) compact_revision: i64,
+    /// Why the server ended the watch; None while it goes on.
+    pub(crate) ended: Option<String>,
+}
+
+impl WatchReply {
+    /// Whether it only says up to which revision everything has been delivered.
+    pub(crate) fn is_progress(&self) -> bool {
+        self.events.is_empty() && self.ended.is_none()
+    }
+}

@@ -1,0 +1,31 @@
+//! Reads the list of members, which the client needs for its endpoints and some commands show.
+
+use super::http::{Answer, Asked, Client, Fault};
+use serde_json::Value;
+use tokio::time::Instant;
+
+/// The members as the cluster lists them.
+///
+/// # Errors
+/// No answer, or another than a list.
+pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, Fault> {
+    let answer = client.ask(&Asked::new("GET", "/v2/members"), deadline).await?;
+    Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
+}
+
+/// The URLs that a member lists under a name.
+pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
+    let urls = member[name].as_array().into_iter().flatten();
+    urls.filter_map(|url| Some(url.as_str()?.to_owned())).collect()
+}
+
+/// An answer's document, if its status is one of those.
+///
+/// # Errors
+/// Another status.
+pub(super) fn expect_json(answer: &Answer, statuses: &[u16]) -> Result<Value, Fault> {
+    if !statuses.contains(&answer.status) {
+        return Err(Fault::Refusal(format!("unexpected status code {}", answer.status)));
+    }
+    answer.document().map_err(Fault::Refusal)
+}
