@@ -1,6 +1,6 @@
-//! The client port: accepts clients, and tells calls of gRPC from everything else.
+//! The client port. It accepts connections and separates gRPC calls from other HTTP requests.
 //!
-//! Owns no page and no service: calls are answered by [`crate::api`], plain HTTP by [`crate::http`].
+//! This module serves nothing itself: it passes gRPC calls to [`crate::api`] and plain HTTP to [`crate::http`].
 
 use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
 use crate::http as plain_http;
@@ -21,7 +21,7 @@ use std::future::ready;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// Accepts clients until the server stops. `room` bounds how many are served at a time.
+/// Accepts clients until the server stops. `room` limits the number of connections that are served at the same time.
 pub(crate) async fn accept_clients(
     listener: Listener,
     traffic: Traffic,
@@ -34,7 +34,7 @@ pub(crate) async fn accept_clients(
     accept_all(listener, room, &threads, stopping, serve).await;
 }
 
-/// Serves a client until it closes the connection, or until calls in flight are done after `shutdown` turned true.
+/// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
 async fn serve_client(
     accepted: Accepted,
     traffic: Traffic,
@@ -43,32 +43,36 @@ async fn serve_client(
 ) {
     let (info, load) = ConnectionInfo::open(&accepted, traffic, &shared.loads);
     shared.metrics.counts.client_connections.add(1);
-    let (metrics, settings) = (shared.metrics.clone(), shared.connection);
+    let metrics = shared.metrics.clone();
+    let settings = shared.connection;
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
+
+    // The connection gets two handlers: one for whole requests that bypass hyper, and one for all other requests.
     let (surface, client, stopping) = (shared.clone(), info.clone(), shutdown.clone());
     let whole =
         move |request: Request<Bytes>| answer_plain(&surface, &client, request.map(Sent::Whole), stopping.clone());
     let client = info.clone();
     let answer = move |request, stopping| answer(&shared, &client, request, stopping);
     let answers = (answer, Some(Box::new(whole) as connection::Answerer));
+
     if let Err(error) = connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
         tracing::debug!(error = %error, "client connection ended");
     }
     drop(closed);
 }
 
-/// What a request turned out to be.
+/// The state of a request after it was routed.
 enum Begun {
-    /// Its answer is there already.
+    /// A request whose response is ready.
     Done(Response<ReplyBody>),
-    /// A unary call, or one that answers a single message with a stream.
+    /// A gRPC call with a single request message. Its reply may be a stream.
     Call(UnaryCall<Incoming>),
-    /// Plain HTTP.
+    /// A plain HTTP request.
     Plain(Answering),
 }
 
-/// Answers any request. What needs no waiting is done at once, so that the future, which is moved into a task of its own,
-/// holds the least.
+/// Answers a gRPC call or an HTTP request. The steps that do not wait run before the future is created. This keeps the
+/// future small, which matters because it is moved into a task of its own.
 fn answer(
     surface: &Arc<ClientSurface>,
     info: &ConnectionInfo,
@@ -88,11 +92,13 @@ fn answer(
     }
 }
 
+/// Routes a request to the gRPC services or to plain HTTP, and starts it.
 fn begin(surface: &Arc<ClientSurface>, info: &ConnectionInfo, request: Request<Incoming>, stopping: Stopping) -> Begun {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
         return Begun::Plain(answer_plain(surface, info, Sent::arriving(request), stopping));
     }
+
     let path = full_path(&request);
     match Method::find(path) {
         Some(method) => {
@@ -106,29 +112,32 @@ fn begin(surface: &Arc<ClientSurface>, info: &ConnectionInfo, request: Request<I
     }
 }
 
-/// Answers a request that is no call of gRPC.
+/// Answers a request that is not a gRPC call.
 fn answer_plain(
     surface: &Arc<ClientSurface>,
     info: &ConnectionInfo,
     request: Request<Sent>,
     stopping: Stopping,
 ) -> Answering {
-    match refuse_half_a_call(info, &request) {
+    match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
         None => plain_http::answer(surface, info, request, stopping),
     }
 }
 
-/// The refusal of what looks like a call and is none, where calls are served.
-fn refuse_half_a_call(info: &ConnectionInfo, request: &Request<Sent>) -> Option<Response<ReplyBody>> {
+/// Returns the error response for a request that is meant for gRPC but is not a valid call: it names a gRPC service, or
+/// arrives on a gRPC-only listener. Returns `None` for other requests, and on an HTTP-only listener.
+fn refuse_invalid_call(info: &ConnectionInfo, request: &Request<Sent>) -> Option<Response<ReplyBody>> {
     if info.traffic == Traffic::Http {
         return None;
     }
+
     let names_service = split_path(full_path(request)).is_some_and(|(service, _)| service_exists(service));
-    let is_grpcs_alone = request.version() == http::Version::HTTP_2 && !info.is_encrypted;
-    if info.traffic == Traffic::Grpc || names_service && is_grpcs_alone {
-        return Some(no_call(request.method(), content_type(request)));
+    let is_plaintext_http2 = request.version() == http::Version::HTTP_2 && !info.is_encrypted;
+    if info.traffic == Traffic::Grpc || names_service && is_plaintext_http2 {
+        return Some(grpc_go_refusal(request.method(), content_type(request)));
     }
+
     names_service.then(|| {
         if request.method() == http::Method::POST {
             let text = "invalid gRPC request content-type or protocol version\n";
@@ -139,8 +148,8 @@ fn refuse_half_a_call(info: &ConnectionInfo, request: &Request<Sent>) -> Option<
     })
 }
 
-/// What gRPC-Go's own server says to what is no call of gRPC.
-fn no_call(method: &http::Method, content_type: &[u8]) -> Response<ReplyBody> {
+/// Returns the response of gRPC-Go's server to a request with the wrong HTTP method or content type.
+fn grpc_go_refusal(method: &http::Method, content_type: &[u8]) -> Response<ReplyBody> {
     let (code, text, status) = if is_grpc(content_type) {
         let text = format!("Received a HEADERS frame with :method {:?} which should be POST", method.as_str());
         (Code::Internal, text, StatusCode::METHOD_NOT_ALLOWED)
@@ -148,6 +157,7 @@ fn no_call(method: &http::Method, content_type: &[u8]) -> Response<ReplyBody> {
         let text = format!("invalid gRPC request content-type {:?}", String::from_utf8_lossy(content_type));
         (Code::InvalidArgument, text, StatusCode::UNSUPPORTED_MEDIA_TYPE)
     };
+
     let mut response = refused(&Status::new(code, text));
     *response.status_mut() = status;
     response
@@ -157,7 +167,7 @@ fn no_call(method: &http::Method, content_type: &[u8]) -> Response<ReplyBody> {
 mod tests {
     use super::*;
 
-    /// Every call becomes a task, moved into place as a whole: what it holds at its largest is paid by each.
+    /// The future of each call is moved into a new task, so every call pays for the size of the future's largest state.
     #[test]
     fn a_calls_future_stays_small() {
         fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {

@@ -1,6 +1,7 @@
-//! The state that the client port and its pages share.
+//! The state that the client port and its HTTP pages share.
 //!
-//! The pages of this member (health, metrics) read its figures from here, and show no keys. The services get the [`Gate`] only.
+//! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
+//! only the [`Gate`].
 
 use crate::request::Gate;
 use quorate_member::backend::Backend;
@@ -12,23 +13,23 @@ use quorate_net::load::Loads;
 use quorate_net::tls::TlsAcceptor;
 use std::sync::Arc;
 
-/// Shared by all client connections.
+/// The state that all client connections share.
 pub(crate) struct ClientSurface {
-    /// The way to the member for every request.
+    /// The gate through which every request reaches the member.
     pub(crate) gate: Arc<Gate>,
-    /// The member, for its pages.
+    /// Direct access to the member, for the health and metrics pages.
     pub(crate) backend: Backend,
     pub(crate) metrics: Arc<Metrics>,
-    /// Pages about the process.
+    /// Which debug pages about the process are enabled.
     pub(crate) debug_pages: DebugPages,
-    /// What HTTP serves, and to whom.
+    /// Which HTTP endpoints are served, and which clients may use them.
     pub(crate) http: HttpSettings,
-    /// How clients' connections are kept.
+    /// Settings of client connections.
     pub(crate) connection: ConnectionSettings,
-    /// The memory that clients hold.
+    /// Accounts for the memory that each connection holds.
     pub(crate) loads: Arc<Loads>,
     /// The threads that serve connections.
     pub(crate) threads: ClientThreads,
-    /// The member's certificates, by those to whom they are shown.
+    /// The member's TLS acceptors, each labelled with the side that sees its certificate: `client` or `peer`.
     pub(crate) certificates: Vec<(&'static str, Arc<TlsAcceptor>)>,
 }

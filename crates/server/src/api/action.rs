@@ -1,6 +1,6 @@
-//! What each request needs before its handler runs: etcd's checks of its form, and the right to its act.
+//! Validates each request as etcd does, and names the permission (the `Act`) that it needs before its handler runs.
 //!
-//! The checks get no access to the store, so no refusal before authorization can depend on the data.
+//! Validation has no access to the store. So an error that is returned before authorization cannot reveal stored data.
 
 use super::checks::{check_delete, check_put, check_range, check_size, check_txn, reads_own_copy, writes_nothing};
 use super::cluster::checked_urls;
@@ -19,14 +19,15 @@ use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::lease::LEASE_TTL_S_MAX;
 
-/// The longest name of a user or a role, bytes (etcd's bound for a key of its database, beyond which its members end).
+/// Maximum length of a user or role name, in bytes. This is the key size limit of etcd's database; a longer name
+/// crashes an etcd member.
 const NAME_BYTES_MAX: usize = 32_768;
 
-/// A request on its way to authorization.
+/// A request that has arrived and is not authorized yet.
 pub(super) struct Arrival<'a> {
     pub(super) request: &'a Request,
     pub(super) method: Method,
-    /// The size of its message.
+    /// Size of the request's message as received.
     pub(super) bytes: usize,
 }
 
@@ -35,20 +36,22 @@ impl Arrival<'_> {
         check_size(message, self.bytes, self.request.gate().limits().request_bytes_max)
     }
 
-    /// The needs of a request whose method alone decides.
+    /// Returns the needs of a request whose permission depends only on its method.
     fn by_method(&self, freshness: Freshness) -> Needs<'static> {
         Ok((Act::Call(self.method), freshness))
     }
 }
 
-/// The act to authorize and the state to authorize it by, or the reason why the request is malformed.
+/// The act to authorize and how fresh the users and roles must be for that, or the error for an invalid request.
 pub(super) type Needs<'a> = Result<(Act<'a>, Freshness), Status>;
 
-/// The request of a method.
+/// The request message of a gRPC method.
 pub(super) trait Action: Message + Default {
+    /// Validates the request, and returns what must be authorized before its handler runs.
     fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_>;
 }
 
+/// Implements `Action` for messages that need no validation and whose permission depends only on their method.
 macro_rules! by_method {
     ($freshness:ident: $($message:ty),*) => {$(
         impl Action for $message {
@@ -76,16 +79,18 @@ impl Action for RangeRequest {
         if arrival.method == Method::RangeStream {
             check_streamable(self)?;
         }
+
         Ok((Act::Range(self), if self.serializable { Freshness::Applied } else { Freshness::Linearizable }))
     }
 }
 
-/// A stream is sent in the order of the keys, and not filtered.
+/// Refuses the options that RangeStream does not support: custom sort orders and revision filters.
 fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
     let by_key = request.sort_target == SortTarget::Key as i32;
     if request.sort_order == SortOrder::Descend as i32 || (request.sort_order != SortOrder::None as i32 && !by_key) {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
     }
+
     let filters =
         [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
     if filters.iter().any(|&revision| revision != 0) {
@@ -117,6 +122,7 @@ impl Action for TxnRequest {
             arrival.check_size(self)?;
             return Ok((Act::Txn(self), Freshness::Provisional));
         }
+
         arrival.request.note_reads_only();
         Ok((Act::Txn(self), if reads_own_copy(self) { Freshness::Applied } else { Freshness::Linearizable }))
     }
@@ -223,7 +229,7 @@ impl Action for CampaignRequest {
     }
 }
 
-/// The leader that a request must name.
+/// Returns the leader key of an election request, or an error if it is missing or empty.
 fn named(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))?;
     if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }

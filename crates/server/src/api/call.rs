@@ -1,4 +1,4 @@
-//! A call from its head to its outcome. gRPC, JSON and WebSocket all come here.
+//! Runs a v3 call from its headers to its outcome. Calls over gRPC, JSON and WebSocket all pass through this module.
 
 use super::dispatch::{self, admit};
 use super::{kv, lease, watch};
@@ -14,22 +14,23 @@ use quorate_proto::method::{Kind, Method};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Who waits for less than this has gone when the call begins.
+/// A shorter timeout counts as expired before the call starts.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_micros(1);
-/// Longer waits than this are not told from it.
+/// A longer timeout is reduced to this value.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// `client-api-version`, which etcd's Go client tells.
+/// The header in which etcd's Go client reports its version.
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
-/// A call whose head was read.
+/// The state of a call after its headers were read.
 pub(crate) enum Opened<B> {
-    /// It came to its outcome, or answers with a stream that reads the rest.
+    /// The call has failed, or its reply is a stream that reads the client's messages itself.
     Done(Result<Reply, Status>),
-    /// Its message is still to come.
+    /// The call's only request message has not been read yet.
     Call(UnaryCall<B>),
 }
 
-/// Begins a call with framed messages in `body`.
+/// Starts a call: checks its headers, and checks that this member serves the method. `body` carries the client's
+/// messages in gRPC frames.
 pub(crate) fn open<B>(
     gate: &Arc<Gate>,
     origin: Origin,
@@ -60,6 +61,7 @@ where
     Opened::Done(record.finish(Ok(stream), deadline))
 }
 
+/// Counts the client's API version in the metrics, and parses the call's headers.
 fn read_head(gate: &Gate, method: Method, metadata: &HeaderMap) -> Result<CallHead, Status> {
     let version = metadata.get(&CLIENT_API_VERSION).map(|value| str::from_utf8(value.as_bytes())).transpose();
     let version = version.map_err(|_| INVALID_CLIENT_API_VERSION)?;
@@ -69,7 +71,7 @@ fn read_head(gate: &Gate, method: Method, metadata: &HeaderMap) -> Result<CallHe
     if head.timeout.is_some_and(|timeout| timeout < CALL_TIMEOUT_MIN) { Err(DEADLINE_EXCEEDED) } else { Ok(head) }
 }
 
-/// Makes a whole call.
+/// Starts a call and waits for its outcome.
 pub(crate) async fn call<B>(
     gate: &Arc<Gate>,
     origin: Origin,
@@ -90,7 +92,7 @@ where
     }
 }
 
-/// A call whose caller says one thing.
+/// A call in which the client sends exactly one message. The reply may still be a stream.
 pub(crate) struct UnaryCall<B> {
     record: Record,
     reader: MessageReader<B>,
@@ -98,7 +100,9 @@ pub(crate) struct UnaryCall<B> {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
-    /// Borrows the call, since a future that took it would hold it twice. [`Self::finish`] follows.
+    /// Runs the call until it has an outcome or its deadline passes. The outcome must be passed to [`Self::finish`].
+    ///
+    /// This method borrows the call, because a future that took it by value would store it twice.
     pub(crate) async fn outcome(&mut self) -> Result<Reply, Status> {
         match self.deadline {
             None => self.answered().await,
@@ -109,10 +113,12 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
         }
     }
 
+    /// Records the outcome in metrics, span and log, and returns it.
     pub(crate) fn finish(self, outcome: Result<Reply, Status>) -> Result<Reply, Status> {
         self.record.finish(outcome, self.deadline)
     }
 
+    /// Reads the request message and runs its handler.
     async fn answered(&mut self) -> Result<Reply, Status> {
         let bytes = self.reader.unary().await?;
         self.record.received(&bytes);
@@ -121,6 +127,7 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
         if let Some(stages) = self.record.stages() {
             return Box::pin(stages.run(method.operation(), dispatch::answer(request, method, bytes))).await;
         }
+
         match method {
             Method::Range => {
                 let (call, range) = admit(request, method, bytes).await?;
@@ -130,7 +137,7 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
                 let (call, put) = admit(request, method, bytes).await?;
                 kv::put(&call, put).await
             }
-            // The others are rarer, or wait long. The box keeps the future of these two small.
+            // Other methods are rarer, or wait long anyway. Boxing them keeps the future of Range and Put small.
             _ => Box::pin(dispatch::answer(request, method, bytes)).await,
         }
     }

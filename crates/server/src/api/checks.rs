@@ -1,4 +1,4 @@
-//! What makes a key-value request well-formed: etcd's checks, in etcd's order. Nothing here looks at the store.
+//! Validates key-value requests with etcd's checks, in etcd's order. No check reads the store.
 
 use prost::Message;
 use prost::encoding::encoded_len_varint;
@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use writes::check_writes;
 
-/// A range: its key, and known sort options.
+/// Checks that a range has a key and known sort options.
 pub(super) fn check_range(request: &RangeRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(KEY_NOT_PROVIDED);
@@ -23,7 +23,7 @@ pub(super) fn check_range(request: &RangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// A put: its key, and nothing given that is to be left as it is.
+/// Checks that a put has a key, no value with `ignore_value`, and no lease with `ignore_lease`.
 pub(super) fn check_put(request: &PutRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(KEY_NOT_PROVIDED);
@@ -37,13 +37,13 @@ pub(super) fn check_put(request: &PutRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// A deletion: its key.
+/// Checks that a deletion has a key.
 pub(super) fn check_delete(request: &DeleteRangeRequest) -> Result<(), Status> {
     if request.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(()) }
 }
 
-/// A transaction: no more operations than `operations_max` (a nested one has what the longest list around it left over),
-/// every operation in order, and no key written twice by what may run together.
+/// Checks that a transaction has at most `operations_max` operations, that each operation is valid, and that operations
+/// which can run together do not write the same key.
 pub(super) fn check_txn(request: &TxnRequest, operations_max: usize) -> Result<(), Status> {
     check_operations(request, operations_max)?;
     check_writes(&request.success)?;
@@ -51,6 +51,8 @@ pub(super) fn check_txn(request: &TxnRequest, operations_max: usize) -> Result<(
     Ok(())
 }
 
+/// Checks the number of operations and each single operation. The limit for a nested transaction is `operations_max`
+/// minus the length of its parent's longest list (comparisons, success or failure).
 fn check_operations(request: &TxnRequest, operations_max: usize) -> Result<(), Status> {
     let operations = request.compare.len().max(request.success.len()).max(request.failure.len());
     if operations > operations_max {
@@ -59,6 +61,7 @@ fn check_operations(request: &TxnRequest, operations_max: usize) -> Result<(), S
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(KEY_NOT_PROVIDED);
     }
+
     for operation in request.success.iter().chain(&request.failure) {
         match &operation.request {
             Some(Request::RequestRange(range)) => check_range(range)?,
@@ -71,7 +74,7 @@ fn check_operations(request: &TxnRequest, operations_max: usize) -> Result<(), S
     Ok(())
 }
 
-/// Whether any range, put or deletion of a transaction passes `test`, in either branch and however deep it is nested.
+/// Returns whether any range, put or deletion of a transaction passes `test`, in either branch and at any depth.
 fn any_operation(request: &TxnRequest, test: fn(&Request) -> bool) -> bool {
     request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
         Some(Request::RequestTxn(txn)) => any_operation(txn, test),
@@ -79,23 +82,25 @@ fn any_operation(request: &TxnRequest, test: fn(&Request) -> bool) -> bool {
     })
 }
 
-/// Whether a transaction can change anything: one that can't is a read.
+/// Returns whether a transaction contains no put and no deletion. Such a transaction is served as a read.
 pub(super) fn writes_nothing(request: &TxnRequest) -> bool {
     !any_operation(request, |operation| matches!(operation, Request::RequestPut(_) | Request::RequestDeleteRange(_)))
 }
 
-/// Whether a transaction that writes nothing is content with this member's own copy: it has ranges, and all of them are
-/// serializable.
+/// Returns whether a read-only transaction may be served from this member's store without a read barrier. That requires
+/// at least one range, and all ranges must be serializable.
 pub(super) fn reads_own_copy(request: &TxnRequest) -> bool {
     any_operation(request, |operation| matches!(operation, Request::RequestRange(_)))
         && !any_operation(request, |operation| matches!(operation, Request::RequestRange(range) if !range.serializable))
 }
 
-/// Bytes of a command around its operation: its id, the operation's tag.
+/// Bytes that a command adds to its operation: the command's id and the operation's tag.
 const COMMAND_BYTES: usize = 9 + 1;
 
-/// Refuses an operation whose command would be larger than `request_bytes_max`. `received_bytes` is what arrived of it,
-/// never less than its own encoding, and saves measuring where it is small.
+/// Refuses an operation whose command would be larger than `request_bytes_max`.
+///
+/// `received_bytes` is the size of the message as it arrived. It is never less than the encoded size of `request`, so a
+/// small message does not have to be measured.
 pub(super) fn check_size<M: Message>(
     request: &M,
     received_bytes: usize,

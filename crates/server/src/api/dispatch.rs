@@ -1,4 +1,4 @@
-//! From a method's message to its handler: decode, validate, authorize, answer.
+//! Takes a request message to its handler: decodes it, validates it, authorizes it, and calls the handler.
 
 use super::action::{Action, Arrival};
 use super::{auth, backup, cluster, downgrade, election, health, kv, lease, lock, maintenance, snapshot};
@@ -31,14 +31,15 @@ pub(super) async fn admit<M: Action>(
     Ok((call, message))
 }
 
-/// Decodes one message of a stream. Its caller uses it at once, so it needs no permit of its own.
+/// Decodes one message of a client's stream. The decoded message is used and dropped at once, so it needs no memory
+/// permit of its own.
 pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes) -> Result<M, Status> {
     decode(bytes, method.shape(), 1).map_err(|status| malformed(method, status))
 }
 
-/// Answers the only message of a call.
+/// Decodes, validates and authorizes the only message of a call, and runs the handler of its method.
 pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes) -> Result<Reply, Status> {
-    // Each arm names its handler, whose parameter gives the type of the message.
+    // The handler's parameter type determines the message type that `admit` decodes.
     macro_rules! handle {
         (|$call:ident, $message:ident| $handler:expr) => {{
             let (call, $message) = admit(request, method, bytes.clone()).await?;
@@ -123,7 +124,7 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
     }
 }
 
-/// gRPC-Go has other words for what is malformed on a stream.
+/// Adapts a decoding error to the kind of the method: gRPC-Go uses a different text for streaming methods.
 fn malformed(method: Method, status: Status) -> Status {
     match status.message.strip_prefix("grpc: error unmarshalling request: ") {
         Some(reason) if method.kind() != Kind::Unary => {
@@ -133,7 +134,8 @@ fn malformed(method: Method, status: Status) -> Status {
     }
 }
 
-/// A failure as its service tells it. etcd's locks and elections send the text without its code, unless the server stops.
+/// Adapts an error to the method's service. etcd's lock and election services keep the text of an error but send the
+/// code `Unknown`, unless the server is stopping.
 pub(super) fn failed(method: Method, status: Status) -> Status {
     let is_untyped = [Method::Lock.service(), Method::Campaign.service()].contains(&method.service());
     if is_untyped && status != STOPPED { Status { code: Code::Unknown, ..status } } else { status }

@@ -1,19 +1,20 @@
-//! The header of every answer, and single fields for answers that are written without an intermediate message.
+//! Encodes the response header and single protobuf fields, for replies that are written without building a message
+//! first.
 
 use bytes::Bytes;
 use prost::encoding::{encode_varint, encoded_len_varint, message};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_proto::etcdserverpb::ResponseHeader;
 
-/// Number of the header field, the first of every answer.
+/// Field number of the header, which is the first field of every response.
 const HEADER: u32 = 1;
 
-/// Bytes that [`put_number`] appends.
+/// Returns the number of bytes that [`put_number`] appends.
 pub(super) fn number_bytes(value: i64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value as u64) }
 }
 
-/// Appends a field that holds a number or a flag. Protobuf leaves zero out.
+/// Appends a varint field (a number or a flag). Protobuf omits a field whose value is zero.
 pub(super) fn put_number(out: &mut Vec<u8>, tag: u8, value: i64) {
     if value != 0 {
         out.push(tag);
@@ -21,29 +22,29 @@ pub(super) fn put_number(out: &mut Vec<u8>, tag: u8, value: i64) {
     }
 }
 
-/// Bytes of a field that holds `length` bytes of a text or a message.
+/// Returns the encoded size of a string or message field with `length` bytes of content.
 pub(super) fn delimited_bytes(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }
 
-/// Begins a field that holds `length` bytes, which the caller appends.
+/// Appends the tag and the length of a string or message field. The caller appends the `length` bytes of content.
 pub(super) fn begin_delimited(out: &mut Vec<u8>, tag: u8, length: usize) {
     out.push(tag);
     encode_varint(length as u64, out);
 }
 
-/// Bytes of the header as the first field of an answer.
+/// Returns the encoded size of the header field.
 pub(crate) fn header_bytes(header: &ResponseHeader) -> usize {
     message::encoded_len(HEADER, header)
 }
 
-/// Appends the header as the first field of an answer.
+/// Appends the header field.
 pub(crate) fn put_header(out: &mut Vec<u8>, header: &ResponseHeader) {
     message::encode(HEADER, header, out);
 }
 
-/// Begins an answer of `rest_bytes` behind its header: frame head and header are written, and there is room for the
-/// rest exactly.
+/// Returns a buffer that holds the gRPC frame head and the response header, and has room for exactly `rest_bytes` more.
+/// The caller must append that many bytes.
 pub(crate) fn begin_framed(header: &ResponseHeader, rest_bytes: usize) -> Vec<u8> {
     let length = header_bytes(header) + rest_bytes;
     let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + length);
@@ -52,7 +53,7 @@ pub(crate) fn begin_framed(header: &ResponseHeader, rest_bytes: usize) -> Vec<u8
     out
 }
 
-/// A framed answer of nothing but its header.
+/// Returns a framed response that contains only the header.
 pub(crate) fn header_only(header: &ResponseHeader) -> Bytes {
     Bytes::from(begin_framed(header, 0))
 }

@@ -1,8 +1,11 @@
-//! The KV service.
+//! The handlers of the KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
+//!
+//! Many connections share a client thread. So a handler waits for its connection's turn before large work
+//! (`turns::next`), and reports the work afterwards (`turns::made`).
 
 use crate::api::checks::writes_nothing;
 use crate::api::header::header_only;
-use crate::api::patience::Patience;
+use crate::api::patience::RepairWait;
 use crate::api::range::{answer, answer_fields, answer_in_messages};
 use crate::request::{Authorized, Reply, tell_if_slow_range};
 use bytes::Bytes;
@@ -20,16 +23,17 @@ use quorate_store::ranges::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
 use std::time::Instant;
 
-/// The work that a transaction's comparisons may take to find out whether it writes.
+/// Maximum work of a transaction that is tried as a read. A more expensive transaction that may write is proposed at
+/// once.
 const TRIED_WORK_MAX: u64 = 1 << 20;
-/// How often a transaction that reads is begun when compaction overtakes it.
+/// Maximum number of attempts to read a transaction. An attempt fails if compaction removes the revision that it reads.
 const READINGS_MAX: usize = 8;
-/// A byte of the store's work takes this part of the time of a byte of an answer.
+/// Converts the store's work for `turns::made`: this many units of work take as long as one byte of a reply.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
     match answer_range(call, request).await {
-        // The box keeps the future of every other range small.
+        // Boxing this rare path keeps the future of an ordinary range small.
         Err(status) if status.code == Code::DataLoss => Box::pin(range_when_repaired(call, request)).await,
         outcome => outcome,
     }
@@ -40,13 +44,13 @@ async fn answer_range(call: &Authorized, request: &RangeRequest) -> Result<Reply
     answer(&call.header(reply.revision), reply, call.connection())
 }
 
-/// Tries a range that met a broken record again, while that may be repaired.
+/// Retries a range that met a broken record, as long as a repair is in progress and has not timed out.
 async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
-    let mut patience = Patience::default();
+    let mut repair = RepairWait::default();
     loop {
         match answer_range(call, request).await {
-            Err(status) if status.code == Code::DataLoss && patience.allows(call.reader().awaits_repair()) => {
-                patience.wait().await;
+            Err(status) if status.code == Code::DataLoss && repair.should_retry(call.reader().awaits_repair()) => {
+                repair.wait().await;
             }
             outcome => return outcome,
         }
@@ -58,24 +62,28 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
     Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
 }
 
-/// Reads a range, and returns when its answer may be made.
+/// Reads a range. If the reply may be large, this also waits for the connection's turn, so the reply can be encoded at
+/// once.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;
     }
 
-    // One key is never what makes a read slow, but its value may make the answer large.
+    // Looking up one key is always fast, but a large value takes time to encode and must wait for a turn.
     let reply = call.reader().range(request)?;
     let bytes = reply.items.encoded_bytes();
     if bytes < LARGE_BYTES {
         return Ok(reply);
     }
+
+    // Box the reply while it waits, to keep the future small.
     let reply = Box::new(reply);
     turns::next(call.connection().number()).await;
     turns::made(bytes);
     Ok(*reply)
 }
 
+/// Reads a range of keys. A long range moves to another thread.
 async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     turns::next(call.connection().number()).await;
     let started = Instant::now();
@@ -95,6 +103,8 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
     reply
 }
 
+/// Runs a long range on another thread. Returns `None` if compaction removed the revision that the range's transaction
+/// reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
     call.read_aside(long.holds_contents(), move || long.run()).await
 }
@@ -130,17 +140,20 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
             None => write_txn(call, operation).await?,
         }
     };
+
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// The answer to a transaction that may write, but whose comparisons leave it ranges only: it costs a linearizable read
-/// instead of an entry in every member's log. `None`: it has to be replicated, which also tells what refuses it.
+/// Tries to serve a transaction that contains writes as a read. This works if its comparisons select only ranges, and
+/// costs a linearizable read instead of an entry in every member's log. Returns `None` if the transaction must be
+/// proposed. Errors of the read itself also give `None`, so that the client gets the error of the proposal.
 ///
-/// What this member has applied says whether to try. The answer is of one moment behind the barrier, so it is what the
-/// transaction would have answered there.
+/// The state that this member has applied only decides whether to try. The reply is read at a single revision after the
+/// read barrier, so it equals the reply that the transaction would have had in the log at that point.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
-    // To try costs as much as the transaction itself, and the data may grow during the barrier.
+    // An attempt costs as much as the transaction itself, so only cheap transactions are tried. The cost is checked
+    // again after the read barrier, because the data may grow in the meantime.
     let is_cheap = || {
         if !needs_allowance(operation) {
             return true;
@@ -157,16 +170,21 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     match call.member().read_barrier().await {
-        // Whoever asks for a write is told what became of the write.
+        // Fall back to a proposal, so that the client gets the write's own error.
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }
+
     let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
-    // The keys of its leases may have changed, so the rights are checked whatever became of users and roles.
+    // Check the permission again even if users and roles are unchanged: it also depends on the keys attached to the
+    // transaction's leases, which may have changed.
     Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
 }
 
-/// Reads a transaction turn by turn, so that others have theirs. `begin`: as of one moment; `None` when there is nothing to read.
+/// Reads a transaction in steps, and lets other connections run between the steps. Starts again if compaction removes
+/// the revision that it reads.
+///
+/// `begin` starts an attempt at the current revision. If `begin` returns `None`, so does this function.
 async fn read_txn<'a>(
     call: &Authorized,
     begin: impl Fn(&StoreReader) -> Option<TxnReading<'a>> + Send + Sync,
@@ -198,7 +216,7 @@ async fn read_txn<'a>(
     Err(Error::Compacted)
 }
 
-/// Replicates a well-formed transaction.
+/// Proposes a valid transaction, and returns its result once it is applied.
 pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnAnswer, Status> {
     match call.propose(txn).await?.body {
         ReplyBody::Txn(answered) => Ok(*answered),
@@ -214,12 +232,12 @@ pub(super) async fn compact(call: &Authorized, request: CompactionRequest) -> Re
     Ok(done(call, &applied))
 }
 
-/// The answer to a command that answers with its header only.
+/// Builds the response for a command that returns nothing but a header.
 pub(super) fn done(call: &Authorized, applied: &Applied) -> Bytes {
     header_only(&call.header(applied.revision))
 }
 
-/// The store answered with another command's answer: an error of this program, told rather than guessed around.
+/// Returns the error for a result of the store that does not match the command. Such a result is a bug in Quorate.
 pub(super) fn unexpected(body: &ReplyBody) -> Status {
     Status::new(Code::Internal, format!("quorate: the store gave an answer of another kind: {body:?}"))
 }

@@ -1,4 +1,4 @@
-//! The lease service.
+//! The handlers of the lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
 use crate::api::dispatch::decode_streamed;
 use crate::api::kv::{done, unexpected};
@@ -32,16 +32,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Ids drawn for one grant before giving up: a second draw is a matter of 1 in 2^63 times the number of leases.
+/// Maximum number of random ids that one grant tries. An id collides with an existing lease with a probability of
+/// (number of leases) / 2^63.
 const DRAWS_MAX: usize = 4;
 
-/// Renewals of one stream under way at a time.
+/// Maximum number of renewals that one stream has in flight.
 const RENEWALS_MAX: usize = 256;
 
-/// The largest list of a lease's keys, in bytes. It is made in one piece.
+/// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// Listing a key or a lease takes as long as making so many bytes of an answer.
+/// Work to list one key or lease, in bytes of a reply that take as long to encode.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {
@@ -49,7 +50,7 @@ pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Resu
     Ok(framed(&response))
 }
 
-/// Grants a lease; id 0: one is drawn.
+/// Grants a lease. If the requested id is 0, the member chooses a random id.
 pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
     let ttl = request.ttl.max(call.member().limits().lease_ttl_s_min);
     let mut draws = 0;
@@ -57,6 +58,7 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
         let drawn = request.id == 0;
         let id = if drawn { call.member().new_lease_id() } else { request.id };
         draws += 1;
+
         match call.propose(Operation::LeaseGrant(LeaseGrantRequest { ttl, id })).await {
             Err(CallError::Store(Error::LeaseExists)) if drawn && draws < DRAWS_MAX => {}
             Err(error) => return Err(error.into()),
@@ -78,7 +80,8 @@ pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Re
     Ok(done(call, &applied))
 }
 
-/// Renews the lease of each message until the caller has no more; the answers come in the order of the messages.
+/// Renews the lease that each message names, until the client closes its stream. The responses have the order of the
+/// requests.
 pub(super) fn keep_alive<B>(request: Arc<Request>, reader: MessageReader<B>) -> Reply
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
@@ -88,29 +91,33 @@ where
     ending.limit(Box::pin(renewals))
 }
 
-/// The renewals of one call. A renewal waits for a quorum, and a client may hold tens of thousands of
-/// leases on one stream: so many are under way at a time, and what is answered together is sent together.
+/// The renewals of one LeaseKeepAlive call.
+///
+/// Each renewal waits for a quorum, and a client may keep tens of thousands of leases alive on one stream. So renewals
+/// are pipelined, and responses that are ready together are sent in one chunk.
 struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// Of the next renewal. Clients open a stream for each renewal that they wait for, and keep one open for all others.
+    /// Urgency of the next renewal. Only the first renewal of a stream is urgent: clients open a new stream for a
+    /// renewal that they wait for, and send background renewals on one long-lived stream.
     urgency: Urgency,
-    /// The caller has no more to say (`Ok`), or the call failed.
+    /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
-    /// Begins what the caller asked for, as far as there is room.
+    /// Reads the client's requests and starts their renewals, up to the limits of this stream and of the member.
     fn take_requests(&mut self, cx: &mut Context<'_>) {
         while self.end.is_none() && self.under_way.len() < RENEWALS_MAX {
             let gate = self.request.gate();
-            // The first needs no permit: every call gets on, however many others there are.
+            // A stream's only renewal in flight needs no permit, so that other streams cannot starve this one.
             let Ok(permit) =
                 (!self.under_way.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
             else {
                 return;
             };
+
             let Poll::Ready(received) = self.reader.poll_message(cx) else {
                 return;
             };
@@ -140,6 +147,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let renewals = self.get_mut();
         renewals.take_requests(cx);
+
         let mut answers: Vec<Bytes> = Vec::new();
         while let Poll::Ready(Some(answer)) = renewals.under_way.poll_next_unpin(cx) {
             match answer {
@@ -155,6 +163,8 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
             let bytes = if messages == 1 { answers.remove(0) } else { answers.concat().into() };
             return Poll::Ready(Some(Ok(Chunk { bytes, messages })));
         }
+
+        // The stream ends only when no renewal is in flight.
         match &mut renewals.end {
             Some(end) if renewals.under_way.is_empty() => {
                 let end = std::mem::replace(end, Ok(()));
@@ -165,12 +175,13 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
     }
 }
 
+/// Decodes and authorizes one keep-alive request, renews its lease, and returns the framed response.
 async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
     let LeaseKeepAliveRequest { id } = decode_streamed(Method::LeaseKeepAlive, bytes)?;
     let call = request.authorize(Act::LeaseRenew(id), Freshness::Provisional).await?;
     let backend = call.member();
 
-    // A lease that is gone is no failure of the stream: its TTL is 0.
+    // A missing lease does not fail the stream. Its response has a TTL of 0.
     let ttl_s = if backend.reader().feature_level() >= FeatureLevel::V0_3 {
         backend.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
@@ -184,7 +195,8 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     Ok(framed(&LeaseKeepAliveResponse { header, id, ttl: ttl_s.unwrap_or(0) }))
 }
 
-/// While a member runs 0.2.0 or older, only the log can carry a renewal to it.
+/// Renews a lease through the log, because members of release 0.2.0 or older learn of renewals in no other way. Returns
+/// the TTL in seconds, or `None` if the lease does not exist.
 async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status> {
     match call.propose(Operation::LeaseRenew(LeaseRenew { id })).await.map(|applied| applied.body) {
         Ok(ReplyBody::Lease { ttl_s, .. }) => Ok(Some(ttl_s)),
@@ -195,7 +207,8 @@ async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status>
 }
 
 pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequest) -> Result<Bytes, Status> {
-    let (reader, id) = (call.reader(), request.id);
+    let reader = call.reader();
+    let id = request.id;
     let remaining_ms = call.member().lease_remaining(id).await?;
     if request.keys {
         turns::next(call.connection().number()).await;
@@ -211,11 +224,12 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
         return Ok(framed(&response));
     }
 
-    // Other users may have attached keys since the authorization.
+    // Check each key again, because other users may have attached keys since the request was authorized.
     response.keys = reader.lease_keys(id);
     for key in &response.keys {
         call.check(Act::Range(&RangeRequest { key: key.clone(), ..RangeRequest::default() }))?;
     }
+
     let bytes = response.encoded_len();
     turns::made((bytes + LISTING_WORK * response.keys.len()) as u64);
     if bytes > KEYS_BYTES_MAX { Err(Error::AnswerTooLarge.into()) } else { Ok(framed(&response)) }
@@ -227,7 +241,8 @@ pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<B
         call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases())))?;
     turns::made((LISTING_WORK * leases.len()) as u64);
 
-    // etcd lists what ends first at the top. The granted TTL stands for what remains, which the leader alone knows well.
+    // etcd sorts leases by their expiry. Only the leader knows the remaining times well, so this sorts by the granted
+    // TTL instead.
     leases.sort_by_key(|&(id, ttl_s)| (ttl_s, id));
     let leases = leases.into_iter().map(|(id, _)| LeaseStatus { id }).collect();
     Ok(framed(&LeaseLeasesResponse { header: Some(call.header(revision)), leases }))

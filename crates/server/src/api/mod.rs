@@ -1,7 +1,8 @@
 //! The services of the v3 API.
 //!
-//! [`call`] takes a call through the request layer. [`action`] says what each request needs, and [`dispatch`] which handler
-//! answers it. A handler gets a valid request and an [`Authorized`](crate::request::Authorized).
+//! [`call`] passes each call through the request layer. [`action`] validates the request and names the permission that
+//! it needs, and [`dispatch`] chooses the handler. So a handler always receives a valid request and an
+//! [`Authorized`](crate::request::Authorized).
 
 mod action;
 mod auth;
@@ -35,11 +36,12 @@ use quorate_net::grpc::body::{GRPC_CONTENT, ReplyBody, refused};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::service_exists;
 
+/// Splits a gRPC path of the form `/service/method` into the service and the method.
 pub(crate) fn split_path(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.rsplit_once('/')
 }
 
-/// What gRPC-Go says of a path that nobody serves.
+/// Returns the error that gRPC-Go gives for a path with an unknown service or method.
 pub(crate) fn unknown(path: &str) -> Status {
     let text = match split_path(path) {
         None => format!("malformed method name: {path:?}"),
@@ -51,13 +53,14 @@ pub(crate) fn unknown(path: &str) -> Status {
     Status::new(Code::Unimplemented, text)
 }
 
-/// The response to a call that came to its outcome.
+/// Builds the HTTP response for the outcome of a gRPC call.
 pub(crate) fn response(outcome: Result<Reply, Status>) -> Response<ReplyBody> {
     let body = match outcome {
         Ok(Reply::Message(bytes)) => ReplyBody::Message(bytes),
         Ok(Reply::Stream(stream)) => ReplyBody::stream(stream),
         Err(status) => return refused(&status),
     };
+
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT);
     response
@@ -68,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_nobody_serves_get_grpc_gos_words() {
+    fn unknown_paths_get_the_errors_of_grpc_go() {
         for (path, text) in [
             ("/foo.Bar/X", "unknown service foo.Bar"),
             ("/etcdserverpb.KV/X", "unknown method X for service etcdserverpb.KV"),

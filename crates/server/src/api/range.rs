@@ -1,13 +1,14 @@
-//! Answers that read the store on the wire: small ones in one buffer, large ones piece by piece.
+//! Encodes replies that contain stored records. A small reply is built in one buffer, and a large one is sent in
+//! pieces.
 //!
-//! A large answer is one gRPC message whose length is announced before its records are read, so that it costs its
-//! receiver the memory and not the server. What is announced is what is sent: a record that can't be read ends the
-//! stream with its failure.
+//! A large reply is still a single gRPC message. Its length is known from the key index and is sent before any record
+//! is read, so the server never holds the whole message in memory. The server must then send exactly that many bytes.
+//! If it cannot read a record, it ends the stream with the error.
 
 use crate::api::header::{
     begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
 };
-use crate::api::patience::Patience;
+use crate::api::patience::RepairWait;
 use crate::api::untaken::guarded;
 use crate::request::Reply;
 use bytes::Bytes;
@@ -22,30 +23,30 @@ use quorate_store::answer::AnswerFields;
 use quorate_store::error::Error;
 use quorate_store::reader::{RangeItems, RangeReply};
 
-/// Answers up to this size are made in one piece.
+/// A reply with at most this many bytes of records is built in one buffer.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
 
-/// Records read and handed to the connection at a time. One step's work is this much reading.
+/// Bytes of records that are read and passed to the connection in one step. Other calls can run between steps.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Records in one message of a stream of messages.
+/// Bytes of records in one message of a RangeStream reply.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// gRPC-Go's bound on what it sends.
+/// Size of the largest message that gRPC-Go sends.
 const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
 
 /// Tag of `RangeStreamResponse.range_response`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 
-/// Where an answer's records come from: the store's, or a test's.
+/// The source of a reply's records. The trait lets tests supply records without a store.
 trait Records: Send + 'static {
-    /// Bytes of all of them, before any was taken.
+    /// Returns the encoded size of all records. It must be called before any record is read.
     fn encoded_bytes(&self) -> u64;
-    /// As [`RangeItems::held_bytes`].
+    /// See [`RangeItems::held_bytes`].
     fn held_bytes(&self) -> usize;
-    /// As [`RangeItems::next_encoded`].
+    /// See [`RangeItems::next_encoded`].
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error>;
-    /// As [`RangeItems::awaits_repair`].
+    /// See [`RangeItems::awaits_repair`].
     fn awaits_repair(&self) -> bool;
 }
 
@@ -85,20 +86,21 @@ impl Records for AnswerFields {
     }
 }
 
-/// Records that were not sent yet, and how many bytes they must come to.
-struct Left<R> {
+/// The records of a reply that are not sent yet.
+struct Unsent<R> {
     records: R,
+    /// Bytes that the remaining records must add up to.
     bytes: u64,
-    /// Counts the positions and keys that wait for the client.
+    /// Charges the connection for the record positions and keys that stay in memory until the client reads the reply.
     _held: Option<Held>,
 }
 
-impl<R: Records> Left<R> {
+impl<R: Records> Unsent<R> {
     fn new(records: R, connection: &Opened) -> Self {
         Self { bytes: records.encoded_bytes(), _held: connection.waits(records.held_bytes()), records }
     }
 
-    /// Appends records until `out` holds `bytes_max` or all are sent.
+    /// Appends records until `out` holds at least `bytes_max` bytes or no record is left.
     fn take(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Status> {
         let before = out.len();
         if self.bytes > 0 && before < bytes_max {
@@ -113,19 +115,19 @@ impl<R: Records> Left<R> {
         Ok(())
     }
 
-    /// The same; a record that is broken here has some time to be repaired.
-    async fn take_patiently(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Status> {
-        let mut patience = Patience::default();
+    /// Appends records like [`Self::take`], but waits a limited time for the repair of a broken record.
+    async fn take_awaiting_repair(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Status> {
+        let mut repair = RepairWait::default();
         loop {
             match self.take(out, bytes_max) {
-                Err(_) if patience.allows(self.records.awaits_repair()) => patience.wait().await,
+                Err(_) if repair.should_retry(self.records.awaits_repair()) => repair.wait().await,
                 taken => return taken,
             }
         }
     }
 }
 
-/// `more` and `count`, the fields behind the records.
+/// The fields `more` and `count` of a `RangeResponse`, which are encoded after the records.
 #[derive(Clone, Copy)]
 struct Tail {
     more: bool,
@@ -143,7 +145,8 @@ impl Tail {
     }
 }
 
-/// The answer to a write or a transaction: what it reads is read when it is sent.
+/// Builds the reply to a write or a transaction. The records in it (previous values, results of ranges) are read while
+/// it is sent.
 pub(super) async fn answer_fields(
     header: &ResponseHeader,
     fields: AnswerFields,
@@ -152,20 +155,22 @@ pub(super) async fn answer_fields(
     let nothing = Tail { more: false, count: 0 };
     let total = total_bytes(header, fields.encoded_bytes(), nothing)?;
     let files = fields.kept_files();
-    let mut fields = Left::new(fields, connection);
+    let mut fields = Unsent::new(fields, connection);
+
     if fields.bytes > WHOLE_BYTES_MAX {
         let pieces = in_pieces(header, fields, nothing, total, connection);
         return Ok(Reply::Stream(guarded(pieces, move || files.are_needed_by_nobody_else())));
     }
+
     let mut out = begin_framed(header, fields.bytes as usize);
     while fields.bytes > 0 {
-        fields.take_patiently(&mut out, usize::MAX).await?;
+        fields.take_awaiting_repair(&mut out, usize::MAX).await?;
     }
     turns::made(out.len() as u64);
     Ok(Reply::Message(Bytes::from(out)))
 }
 
-/// Bytes of an answer with `records_bytes` between its header and its tail, unless it is larger than gRPC-Go sends.
+/// Returns the size of a response with `records_bytes` of records, or gRPC-Go's error if it is too large to send.
 fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Result<usize, Status> {
     let total = header_bytes(header) as u64 + records_bytes + tail.bytes() as u64;
     if total > ANSWER_BYTES_MAX {
@@ -177,7 +182,7 @@ fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Resul
     Ok(total as usize)
 }
 
-/// The answer of a range.
+/// Builds the reply to a Range call.
 pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
     let files = (reply.items.encoded_bytes() > WHOLE_BYTES_MAX).then(|| reply.items.kept_files());
     match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?, files) {
@@ -188,17 +193,19 @@ pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Op
     }
 }
 
+/// Encodes a `RangeResponse`: in one buffer if it is small, and as a stream of pieces otherwise.
 fn answer_records<R: Records>(
     header: &ResponseHeader,
     records: R,
     tail: Tail,
     connection: &Opened,
 ) -> Result<Reply, Status> {
-    let mut records = Left::new(records, connection);
+    let mut records = Unsent::new(records, connection);
     let total = total_bytes(header, records.bytes, tail)?;
     if records.bytes > WHOLE_BYTES_MAX {
         return Ok(Reply::Stream(in_pieces(header, records, tail, total, connection)));
     }
+
     let mut out = begin_framed(header, records.bytes as usize + tail.bytes());
     records.take(&mut out, usize::MAX)?;
     if records.bytes > 0 {
@@ -208,36 +215,41 @@ fn answer_records<R: Records>(
     Ok(Reply::Message(Bytes::from(out)))
 }
 
-/// A length that was announced is not what was sent: an error of this program; the receiver must not take what follows
-/// for another message.
+/// Returns the error for records that do not add up to the announced length, which is a bug in Quorate. The call must
+/// fail, or the client would misread where the message ends.
 fn miscounted() -> Status {
     Status::new(Code::DataLoss, "quorate: an answer's records are not of the size that the index says")
 }
 
+/// Streams one gRPC message of `total` bytes in pieces. Each piece is read when the connection asks for it.
 fn in_pieces<R: Records>(
     header: &ResponseHeader,
-    records: Left<R>,
+    records: Unsent<R>,
     tail: Tail,
     total: usize,
     connection: &Opened,
 ) -> ChunkStream {
-    // Of its own size: it may wait for long until there is more.
+    // Allocate only the head here, because the stream may wait a long time before its first piece is read.
     let mut head = Vec::with_capacity(FRAME_HEAD_BYTES + header_bytes(header));
     put_frame_head(&mut head, total);
     put_header(&mut head, header);
+
     let number = connection.number();
     futures::stream::try_unfold(Some((records, head)), move |state| async move {
         let Some((mut records, mut out)) = state else {
             return Ok(None);
         };
+
         if out.is_empty() {
-            // Other calls have their turn between pieces.
+            // Let other calls run between two pieces.
             tokio::task::yield_now().await;
         }
         turns::next(number).await;
+
         out.reserve(PIECE_BYTES);
-        records.take_patiently(&mut out, PIECE_BYTES).await?;
+        records.take_awaiting_repair(&mut out, PIECE_BYTES).await?;
         turns::made(out.len() as u64);
+
         let done = records.bytes == 0;
         if done {
             tail.put(&mut out);
@@ -248,31 +260,36 @@ fn in_pieces<R: Records>(
     .boxed()
 }
 
-/// The answer of a range as a stream of messages: header, count and `more` come with the last.
+/// Builds the reply to a RangeStream call. Only the last message carries the header, `count` and `more`.
 pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
     let files = reply.items.kept_files();
     let messages = in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
     Reply::Stream(guarded(messages, move || files.are_needed_by_nobody_else()))
 }
 
+/// Streams the records as `RangeStreamResponse` messages of about [`MESSAGE_BYTES`] each.
 fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
     let number = connection.number();
-    futures::stream::try_unfold(Some(Left::new(records, connection)), move |state| async move {
+    futures::stream::try_unfold(Some(Unsent::new(records, connection)), move |state| async move {
         let Some(mut records) = state else {
             return Ok(None);
         };
+
+        // Read the records of one message piece by piece, so that other calls can run in between.
         let mut fields = Vec::new();
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
             turns::next_piece(number, !fields.is_empty()).await;
             let before = fields.len();
-            records.take_patiently(&mut fields, (before + PIECE_BYTES).min(MESSAGE_BYTES)).await?;
+            records.take_awaiting_repair(&mut fields, (before + PIECE_BYTES).min(MESSAGE_BYTES)).await?;
             turns::made((fields.len() - before) as u64);
             tokio::task::yield_now().await;
         }
+
         let more = records.bytes > 0;
         let (header_bytes, tail_bytes) = if more { (0, 0) } else { (header_bytes(&header), tail.bytes()) };
         let response_bytes = header_bytes + fields.len() + tail_bytes;
         let message_bytes = delimited_bytes(response_bytes);
+
         let mut out = Vec::with_capacity(FRAME_HEAD_BYTES + message_bytes);
         put_frame_head(&mut out, message_bytes);
         begin_delimited(&mut out, TAG_RANGE_RESPONSE, response_bytes);
@@ -283,6 +300,7 @@ fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, conne
         if !more {
             tail.put(&mut out);
         }
+
         let next = more.then_some(records);
         Ok(Some((Chunk { bytes: Bytes::from(out), messages: 1 }, next)))
     })

@@ -1,8 +1,9 @@
-//! Streamed answers that nobody takes.
+//! Aborts streamed replies that a stalled client does not read.
 //!
-//! An answer's records are read when they are sent, so it keeps their files open. While its client takes nothing, the store may have
-//! replaced and deleted them, and their space would be lost for as long as the client likes. Owns the giving up of such answers.
-//! Invariant: an answer that costs nobody anything waits for ever.
+//! The records of a large reply are read while it is sent, so the reply keeps their segment files open. Compaction may
+//! replace and delete these files in the meantime, but their disk space stays in use until the reply is dropped. So a
+//! watchdog task drops a reply that makes no progress while it keeps deleted files open. Any other reply may wait
+//! forever.
 
 use crate::request::every;
 use futures::Stream;
@@ -16,45 +17,51 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 
-/// How long a client may take nothing of an answer that keeps deleted files.
+/// Interval of the watchdog. A reply that keeps deleted files open is aborted if the client reads nothing for a whole
+/// interval.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
+/// The state that a reply shares with its watchdog.
 struct Untaken {
-    /// `None`: given up.
+    /// The rest of the reply, or `None` after the watchdog has dropped it.
     answer: Mutex<Option<ChunkStream>>,
-    /// Pieces asked for.
+    /// Number of pieces that the connection has taken.
     taken: AtomicU64,
 }
 
+/// A reply with a watchdog. Dropping the reply stops the watchdog.
 struct Guarded {
     untaken: Arc<Untaken>,
+    /// Whether the stream has ended or failed.
     is_over: bool,
-    watching: AbortHandle,
+    watchdog: AbortHandle,
 }
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        self.watching.abort();
+        self.watchdog.abort();
     }
 }
 
-/// The same answer, given up when nothing of it is taken for too long while `is_costly` says yes.
+/// Wraps a reply so that it is aborted if the client reads nothing for [`STALL_MAX`] and `is_costly` returns true.
 pub(super) fn guarded(answer: ChunkStream, is_costly: impl Fn() -> bool + Send + 'static) -> ChunkStream {
     guarded_for(answer, is_costly, STALL_MAX)
 }
 
 fn guarded_for(answer: ChunkStream, is_costly: impl Fn() -> bool + Send + 'static, stall_max: Duration) -> ChunkStream {
     let untaken = Arc::new(Untaken { answer: Mutex::new(Some(answer)), taken: AtomicU64::new(0) });
-    let watching = tokio::spawn(watch(Arc::downgrade(&untaken), is_costly, stall_max)).abort_handle();
-    Box::pin(Guarded { untaken, is_over: false, watching })
+    let watchdog = tokio::spawn(abort_if_stalled(Arc::downgrade(&untaken), is_costly, stall_max)).abort_handle();
+    Box::pin(Guarded { untaken, is_over: false, watchdog })
 }
 
-async fn watch(untaken: Weak<Untaken>, is_costly: impl Fn() -> bool + Send + 'static, stall_max: Duration) {
-    let mut looks = every(stall_max);
+/// Runs the watchdog: checks the reply's progress every `stall_max`, and drops the reply if it is stalled and costly.
+async fn abort_if_stalled(untaken: Weak<Untaken>, is_costly: impl Fn() -> bool + Send + 'static, stall_max: Duration) {
+    let mut checks = every(stall_max);
     let mut taken_before = 0;
     loop {
-        looks.tick().await;
+        checks.tick().await;
         let Some(untaken) = untaken.upgrade() else { return };
+
         let taken = untaken.taken.load(Relaxed);
         if taken == taken_before && is_costly() {
             *untaken.answer.lock() = None;
@@ -74,6 +81,7 @@ impl Stream for Guarded {
         if self.is_over {
             return Poll::Ready(None);
         }
+
         let polled = match &mut *self.untaken.answer.lock() {
             Some(answer) => answer.as_mut().poll_next(context),
             None => {
@@ -81,6 +89,7 @@ impl Stream for Guarded {
                 Poll::Ready(Some(Err(Status::new(Code::Aborted, text))))
             }
         };
+
         if let Poll::Ready(item) = &polled {
             self.untaken.taken.fetch_add(1, Relaxed);
             self.is_over = !matches!(item, Some(Ok(_)));
@@ -97,6 +106,7 @@ mod tests {
     use std::sync::atomic::AtomicBool;
     use std::time::Instant;
 
+    /// Returns a reply of three pieces, and a weak reference that is alive as long as the reply keeps its files.
     fn pieces() -> (ChunkStream, Weak<()>) {
         let files = Arc::new(());
         let kept = Arc::downgrade(&files);
@@ -116,13 +126,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_nobody_takes_is_given_up_once_it_costs_something() {
+    async fn an_unread_answer_is_aborted_once_it_costs_something() {
         let (answer, kept) = pieces();
         let is_costly = Arc::new(AtomicBool::new(false));
         let stall_max = Duration::from_millis(2);
         let asked = is_costly.clone();
-        let looks = Arc::new(AtomicU64::new(0));
-        let counted = looks.clone();
+        let checks = Arc::new(AtomicU64::new(0));
+        let counted = checks.clone();
         let mut answer = guarded_for(
             answer,
             move || {
@@ -131,9 +141,11 @@ mod tests {
             },
             stall_max,
         );
+
         assert!(matches!(answer.next().await, Some(Ok(_))));
-        until(|| looks.load(Relaxed) >= 3).await;
+        until(|| checks.load(Relaxed) >= 3).await;
         assert!(matches!(answer.next().await, Some(Ok(_))), "it cost nothing, and waited");
+
         is_costly.store(true, Relaxed);
         until(|| kept.strong_count() == 0).await;
         assert!(matches!(answer.next().await, Some(Err(Status { code: Code::Aborted, .. }))));

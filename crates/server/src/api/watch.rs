@@ -1,7 +1,10 @@
-//! The watch service: one client stream with any number of watchers.
+//! The watch service, in which one client stream carries any number of watchers.
 //!
-//! The answer is made when the connection asks for it, one chunk at a time. While the connection is slow nothing is asked of the
-//! hub, whose queue is bounded. Each watcher is authorized by itself, and again when users or roles have changed.
+//! Responses are built one chunk at a time, when the connection asks for more. This gives back-pressure: while a client
+//! is slow, no events are taken from the store's watch hub, whose queue for the stream is bounded.
+//!
+//! Each watcher is authorized when it is created. If authentication was on at that time, the watcher is authorized
+//! again after each change of users or roles, before it gets further events.
 
 use crate::api::dispatch::decode_streamed;
 use crate::api::wire::{Fields, put_response};
@@ -33,73 +36,89 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::time::Interval;
 
-/// Bytes of events that wait in the hub for a slow client.
+/// Maximum bytes of events that the hub queues for one stream.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
-/// Watchers of one stream.
+/// Maximum number of watchers on one stream.
 const WATCHERS_MAX: usize = 200_000;
 
-/// The memory of a watcher here and in the hub, beside its keys.
+/// Estimated memory of one watcher in this module and in the hub, without its keys.
 const WATCHER_BYTES: usize = 640;
 
-/// Events taken for one chunk (but whole revisions), and answers to requests gathered in one, bytes. What is taken is made for
-/// this client alone, and made at one go: small, so that many slow clients cost little, and keep nobody waiting.
+/// Target size of a chunk, in bytes. It limits the events that are taken from the hub at once (a revision is never
+/// split) and the responses to the client's requests. A chunk is encoded for one client and without yielding, so it is
+/// small: many slow clients then use little memory and do not delay other clients.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Requests done for one chunk: well below a millisecond.
+/// Maximum number of requests that are handled for one chunk. They take well below a millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// A request takes as long as making so many bytes of an answer.
+/// Work to handle one request, in bytes of a reply that take as long to encode.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// The id in answers that belong to no watcher.
+/// The watch id of responses that belong to no single watcher.
 const NO_WATCHER: i64 = -1;
 
-/// Wakes the stream's task, from any thread.
+/// Lets the hub wake the stream's task from any thread.
 #[derive(Default)]
-struct Alarm {
-    rung: AtomicBool,
+struct Wakeup {
+    /// Whether the hub may have deliveries for the stream.
+    is_signaled: AtomicBool,
     waker: AtomicWaker,
 }
 
-/// One call of Watch.
+/// The state of one Watch call. It is the stream of that call's responses.
 struct WatchCall<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
-    /// The caller will send nothing more; its watchers go on.
+    /// Whether the client has closed its side of the stream. Its watchers continue to get events.
     half_closed: bool,
-    /// The stream in the hub, from the first authorized watcher on.
+    /// The call's stream in the hub. It is opened for the first authorized watcher.
     stream: Option<WatchStream>,
-    alarm: Arc<Alarm>,
-    /// The memory of each watcher, and the permit for all of them.
+    wakeup: Arc<Wakeup>,
+    /// Estimated memory of each watcher, by watch id.
     sizes: BTreeMap<i64, usize>,
+    /// The memory permit for the sum of `sizes`.
     held: Held,
-    /// Watchers whose large answers are to be split.
+    /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
+    /// Timer for progress notifications. It starts with the first watcher that asks for them.
     progress: Option<Interval>,
-    /// Watchers that were let through while auth was on.
-    judged: BTreeMap<i64, Judged>,
-    /// A request that waits until this member has applied its client's log-in.
-    catching_up: Option<(BoxFuture<'static, ()>, Bytes)>,
-    /// Deliveries that the last chunk had no room for. One revision may be for many watchers.
+    /// The watchers that were created while authentication was on, by watch id.
+    authorized: BTreeMap<i64, WatcherAuth>,
+    /// A create request that waits until this member has applied the login that issued the client's token.
+    catching_up: Option<DeferredRequest>,
+    /// Deliveries that did not fit into the previous chunk. A single revision can cause deliveries to many watchers.
     unsent: VecDeque<Delivery>,
-    /// Large revisions, which go before those deliveries, a fragment at a time; and the events that were read of the first.
+    /// Large revisions that are sent one fragment at a time, before the deliveries in `unsent`.
     large: VecDeque<LargeEvents>,
+    /// Events of the first revision in `large` that are read but not sent yet.
     read_ahead: Vec<Bytes>,
+    /// The memory permit for `unsent`, `large` and `read_ahead`.
     unsent_held: Option<Held>,
+    /// The pending wait for this connection's turn on the client thread.
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
 }
 
-/// Whom a watcher was let through for, and what it watches.
-struct Judged {
+/// A create request that cannot be authorized until this member has caught up with the log.
+struct DeferredRequest {
+    /// Completes when the read barrier has passed or failed.
+    caught_up: BoxFuture<'static, ()>,
+    /// The request as the client sent it.
+    bytes: Bytes,
+}
+
+/// The user and the key range of a watcher, which are kept to authorize it again.
+struct WatcherAuth {
     call: Authorized,
     key: Bytes,
     range_end: Bytes,
-    /// The auth revision as of which it was judged last; 0: when it was made.
-    as_of: u64,
+    /// Auth revision of the latest check by `reauthorize`, or 0 before the first one.
+    checked_revision: u64,
 }
 
+/// Starts a Watch call, and returns the stream of its responses.
 pub(super) fn watch<B>(request: Arc<Request>, reader: MessageReader<B>) -> Reply
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
@@ -108,12 +127,12 @@ where
         reader,
         half_closed: false,
         stream: None,
-        alarm: Arc::default(),
+        wakeup: Arc::default(),
         sizes: BTreeMap::new(),
         held: request.connection().nothing(What::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
-        judged: BTreeMap::new(),
+        authorized: BTreeMap::new(),
         catching_up: None,
         unsent: VecDeque::new(),
         large: VecDeque::new(),
@@ -135,18 +154,21 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
         }
         ready!(call.poll_turn(cx));
 
-        // Requests wait for the deliveries that were taken, so that nothing follows a watcher's cancellation.
+        // Send pending deliveries before handling new requests, so that no event follows the cancellation of its
+        // watcher.
         let mut chunk = Gathered::default();
         if call.unsent.is_empty() && call.large.is_empty() {
             call.take_requests(cx, &mut chunk)?;
         } else {
-            call.send_on(&mut chunk, Instant::now())?;
+            call.send_pending(&mut chunk, Instant::now())?;
         }
+
         if let (Some(progress), Some(stream)) = (&mut call.progress, &call.stream) {
             while progress.poll_tick(cx).is_ready() {
                 stream.interval_passed();
             }
         }
+
         while chunk.is_empty() {
             ready!(call.poll_events(cx, &mut chunk))?;
         }
@@ -158,7 +180,7 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
     }
 }
 
-/// Framed answers on their way into one chunk.
+/// Framed responses that are collected for one chunk.
 #[derive(Default)]
 struct Gathered {
     bytes: Vec<u8>,
@@ -177,6 +199,7 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
+    /// Waits for this connection's turn, if the client thread is busy with large work.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() && turns::are_taken() {
             self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
@@ -188,26 +211,33 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(())
     }
 
-    /// Takes what the hub has for the stream, and puts the first of it into the chunk.
+    /// Takes the stream's deliveries from the hub, and puts as many into the chunk as fit. The rest stays pending.
     fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
-        // Registered before the look, so that what comes in between wakes the task.
-        self.alarm.waker.register(cx.waker());
-        let Some(stream) = self.stream.as_ref().filter(|_| self.alarm.rung.swap(false, Ordering::AcqRel)) else {
+        debug_assert!(self.unsent.is_empty() && self.large.is_empty(), "pending deliveries must be sent first");
+
+        // Register the waker before reading the flag, so that a signal between the two steps is not lost.
+        self.wakeup.waker.register(cx.waker());
+        let Some(stream) = self.stream.as_ref().filter(|_| self.wakeup.is_signaled.swap(false, Ordering::AcqRel))
+        else {
             return Poll::Pending;
         };
+
         let started = Instant::now();
         let (large, unsent) = stream.next_apart(CHUNK_BYTES, &|watch_id| self.fragmented.contains(&watch_id));
         if large.is_empty() && unsent.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        (self.large, self.unsent) = (large.into(), unsent.into());
+        self.large = large.into();
+        self.unsent = unsent.into();
 
-        // There may be more behind a budget that was used up.
-        self.alarm.rung.store(true, Ordering::Release);
-        self.judge_again(chunk);
-        self.send_on(chunk, started)?;
+        // The hub may hold more than `CHUNK_BYTES`, so the next poll must ask it again.
+        self.wakeup.is_signaled.store(true, Ordering::Release);
+        self.reauthorize(chunk);
+        self.send_pending(chunk, started)?;
+
+        // Charge the connection for the deliveries that stay in memory.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // The watchers of a stream share the events of one revision.
+            // The watchers of a stream share the events of a revision, so only the largest entry counts.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -215,12 +245,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(Ok(()))
     }
 
-    /// Puts the next fragment of a large revision into the chunk, or else the next deliveries.
-    fn send_on(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
+    /// Puts the next fragment of a large revision into the chunk. If there is none, puts in the next deliveries.
+    fn send_pending(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
         let Some(large) = self.large.front_mut() else {
             self.deliver(chunk, started);
             return Ok(());
         };
+
+        // Read events until they fill a fragment, or the revision has no more.
         let gate = self.request.gate();
         let mut bytes: usize = self.read_ahead.iter().map(Bytes::len).sum();
         while bytes <= gate.message_bytes_max()
@@ -242,15 +274,16 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.large.pop_front();
         }
         if self.large.is_empty() && self.unsent.is_empty() {
-            (self.read_ahead, self.unsent_held) = (Vec::new(), None);
+            self.read_ahead = Vec::new();
+            self.unsent_held = None;
         }
         Ok(())
     }
 
-    /// Does what the caller asks for, until there is no more of it at the moment or the answers fill a chunk.
+    /// Handles the client's requests until none is ready, the chunk is full, or [`REQUESTS_PER_CHUNK`] is reached.
     fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_CHUNK {
-            if let Some((caught_up, bytes)) = &mut self.catching_up {
+            if let Some(DeferredRequest { caught_up, bytes }) = &mut self.catching_up {
                 if caught_up.as_mut().poll(cx).is_pending() {
                     return Ok(());
                 }
@@ -267,7 +300,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
             match self.reader.poll_message(cx) {
                 Poll::Pending => return Ok(()),
-                // As in etcd, watchers outlive their caller's last word.
+                // As in etcd, watchers continue after the client has closed its side of the stream.
                 Poll::Ready(None) => self.half_closed = true,
                 Poll::Ready(Some(Err(status))) => {
                     self.request.gate().metrics.stream_failed(StreamFailure::WatchReceive);
@@ -279,17 +312,20 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
             }
         }
-        // Requests that wait are taken with the next chunk.
+
+        // More requests may be ready. Poll again, so that the next chunk handles them.
         cx.waker().wake_by_ref();
         Ok(())
     }
 
+    /// Handles one create, cancel or progress request.
     fn take_request(&mut self, bytes: Bytes, chunk: &mut Gathered) -> Result<(), Status> {
         let started = Instant::now();
         turns::made((REQUEST_WORK + bytes.len()) as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
+
         match request.request_union {
-            // As in etcd, whoever asks.
+            // As in etcd, a negative start revision is refused before the request is authorized.
             Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
                 self.refuse(&refusal_text(WatchRefused::Compacted), chunk);
             }
@@ -305,11 +341,13 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             }
             None => {}
         }
+
         self.request.gate().metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
     }
 
-    /// `None`: the request waits, as it was sent, until this member has caught up with its token.
+    /// Authorizes a create request. Returns `None` if this member has not applied the login of the client's token yet.
+    /// The request is then kept in `catching_up`, and handled again after a read barrier.
     fn authorize(&mut self, create: &WatchCreateRequest, bytes: Bytes) -> Option<Result<Authorized, Status>> {
         let act = Act::Watch { key: &create.key, range_end: &create.range_end };
         if self.catching_up.is_some() {
@@ -319,20 +357,22 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         let outcome = self.request.authorize_unless_behind(act);
         if outcome.is_none() {
             let request = self.request.clone();
-            // Should it fail, the token is judged by what is known.
-            self.catching_up = Some((Box::pin(async move { drop(request.catch_up().await) }), bytes));
+            // If the read barrier fails, the token is checked against the state that this member has applied.
+            let caught_up = Box::pin(async move { drop(request.catch_up().await) });
+            self.catching_up = Some(DeferredRequest { caught_up, bytes });
         }
         outcome
     }
 
+    /// Creates a watcher in the hub, and puts the confirmation or the refusal into the chunk.
     fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut Gathered) {
-        // The hub may copy the keys once more.
+        // The keys count twice, because the hub may keep its own copy.
         let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
         if !self.held.grow_by(bytes) {
             return self.refuse(&refusal_text(WatchRefused::TooMany), chunk);
         }
 
-        // The copies let the message go, which may be far larger than its keys.
+        // Copy the keys. A slice would keep the whole request message in memory, which may be far larger.
         let (key, range_end) = (Bytes::copy_from_slice(&request.key), Bytes::copy_from_slice(&request.range_end));
         let filtered = |filter: FilterType| request.filters.contains(&(filter as i32));
         let spec = WatchSpec {
@@ -344,7 +384,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             prev_kv: request.prev_kv,
             progress_notify: request.progress_notify,
         };
-        let stream = self.stream.get_or_insert_with(|| open_stream(&call, self.alarm.clone()));
+
+        let stream = self.stream.get_or_insert_with(|| open_stream(&call, self.wakeup.clone()));
         let (watch_id, revision) = match stream.create(spec) {
             Ok(created) => created,
             Err(refused) => {
@@ -362,28 +403,33 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.progress = Some(every(call.gate().limits().progress_interval));
         }
         if call.is_identified() {
-            self.judged.insert(watch_id, Judged { call, key, range_end, as_of: 0 });
+            self.authorized.insert(watch_id, WatcherAuth { call, key, range_end, checked_revision: 0 });
         }
     }
 
+    /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
     fn refuse(&self, reason: &str, chunk: &mut Gathered) {
         let header = self.request.gate().newest_header();
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
-    /// Of the watchers that are to be told something, ends those whose clients lost their right since they were judged last. To be
-    /// called behind the taking of deliveries: what was written after the change is among those not sent.
-    fn judge_again(&mut self, chunk: &mut Gathered) {
-        if self.judged.is_empty() {
+    /// Cancels the watchers that have pending deliveries and whose user has lost the permission, and drops these
+    /// deliveries.
+    ///
+    /// This must run after the deliveries were taken from the hub. The check then sees every revocation that is older
+    /// than one of their events, so no event that was written after a revocation is sent.
+    fn reauthorize(&mut self, chunk: &mut Gathered) {
+        if self.authorized.is_empty() {
             return;
         }
+
         let mut ended = BTreeMap::new();
         for watch_id in self.unsent.iter().filter_map(watcher_of).chain(self.large.iter().map(|large| large.watch_id)) {
-            let Some(judged) = self.judged.get_mut(&watch_id) else { continue };
-            let revision = judged.call.reader().auth_revision();
-            if std::mem::replace(&mut judged.as_of, revision) != revision
+            let Some(watcher) = self.authorized.get_mut(&watch_id) else { continue };
+            let revision = watcher.call.reader().auth_revision();
+            if std::mem::replace(&mut watcher.checked_revision, revision) != revision
                 && let Err(status) =
-                    judged.call.check_user(Act::Watch { key: &judged.key, range_end: &judged.range_end })
+                    watcher.call.check_user(Act::Watch { key: &watcher.key, range_end: &watcher.range_end })
             {
                 ended.insert(watch_id, status.go_text());
             }
@@ -396,6 +442,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
     }
 
+    /// Cancels a watcher and notifies the client. An unknown watch id is ignored.
     fn cancel(&mut self, watch_id: i64, reason: &str, chunk: &mut Gathered) {
         let Some(stream) = self.stream.as_ref().filter(|_| self.sizes.contains_key(&watch_id)) else { return };
         stream.cancel(watch_id);
@@ -405,14 +452,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         chunk.put(&Fields { canceled: true, reason, ..Fields::new(&header, watch_id) }, &[]);
     }
 
-    /// Gives back what was kept for a watcher that has ended.
+    /// Releases the state and the memory permit of a watcher that has ended.
     fn forget(&mut self, watch_id: i64) {
         self.held.shrink_by(self.sizes.remove(&watch_id).unwrap_or(0));
-        self.judged.remove(&watch_id);
+        self.authorized.remove(&watch_id);
         self.fragmented.remove(&watch_id);
     }
 
-    /// Moves unsent deliveries into the chunk until it is full. `started`: when they were looked for.
+    /// Moves unsent deliveries into the chunk until it is full. The metrics measure the time since `started`.
     fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
         let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
@@ -449,7 +496,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             }
         }
         if self.unsent.is_empty() {
-            (self.unsent, self.unsent_held) = (VecDeque::new(), None);
+            self.unsent = VecDeque::new();
+            self.unsent_held = None;
         }
 
         let counts = &self.request.gate().metrics.counts;
@@ -463,10 +511,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
     }
 
+    /// Puts a watcher's events into the chunk: as one response, or in fragments if the watcher accepts them.
     fn put_events(&self, fields: Fields<'_>, events: &[Bytes], chunk: &mut Gathered) {
         if !self.fragmented.contains(&fields.watch_id) {
             return chunk.put(&fields, events);
         }
+
         let mut rest = events;
         while !rest.is_empty() {
             let (part, left) = rest.split_at(fields.part_length(rest, self.request.gate().message_bytes_max()));
@@ -476,17 +526,18 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 }
 
-fn open_stream(call: &Authorized, alarm: Arc<Alarm>) -> WatchStream {
+/// Opens a stream in the hub that signals `wakeup` when it has deliveries.
+fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> WatchStream {
     let wake = Arc::new(move || {
-        if !alarm.rung.swap(true, Ordering::AcqRel) {
-            alarm.waker.wake();
+        if !wakeup.is_signaled.swap(true, Ordering::AcqRel) {
+            wakeup.waker.wake();
         }
     });
     let limits = StreamLimits { queue_bytes_max: QUEUE_BYTES_MAX, watchers_max: WATCHERS_MAX };
     call.reader().watch_hub().open_stream(limits, wake)
 }
 
-/// The memory of deliveries. Watchers share an event's bytes.
+/// Returns the memory that the deliveries use. An event that several watchers share counts once.
 fn shared_bytes(deliveries: &VecDeque<Delivery>) -> usize {
     let mut seen = HashSet::new();
     let mut bytes = deliveries.capacity() * size_of::<Delivery>();
@@ -498,6 +549,7 @@ fn shared_bytes(deliveries: &VecDeque<Delivery>) -> usize {
     bytes
 }
 
+/// Returns the watch id of a delivery, or `None` if the delivery is for the whole stream.
 fn watcher_of(delivery: &Delivery) -> Option<i64> {
     match *delivery {
         Delivery::Events { watch_id, .. }
@@ -508,7 +560,7 @@ fn watcher_of(delivery: &Delivery) -> Option<i64> {
     }
 }
 
-/// A watcher without a key watches from the first possible key on: alone, that is a key of one zero byte.
+/// Returns the range that a watcher watches. An empty key stands for the smallest possible key, a single zero byte.
 fn watched_range(key: Bytes, range_end: Bytes) -> KeyRange {
     let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key };
     KeyRange::new(key, range_end)

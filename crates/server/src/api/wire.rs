@@ -1,4 +1,4 @@
-//! `WatchResponse` written by hand: its events are encoded already.
+//! Encodes `WatchResponse` without the generated code, because the watch hub delivers events that are already encoded.
 
 use crate::api::header::{begin_delimited, delimited_bytes, header_bytes, number_bytes, put_header, put_number};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const TAG_REASON: u8 = 0x32;
 const TAG_FRAGMENT: u8 = 0x38;
 const TAG_EVENTS: u8 = 0x5a;
 
-/// All of a response but its events.
+/// All fields of a `WatchResponse` except its events.
 #[derive(Clone, Copy)]
 pub(super) struct Fields<'a> {
     pub(super) header: &'a ResponseHeader,
@@ -30,11 +30,12 @@ fn event_bytes(event: &Bytes) -> usize {
 }
 
 impl<'a> Fields<'a> {
-    /// A response that tells nothing but its watcher.
+    /// Returns the fields of a response that has only a header and a watch id.
     pub(super) fn new(header: &'a ResponseHeader, watch_id: i64) -> Self {
         Self { header, watch_id, created: false, canceled: false, compact_revision: 0, reason: "", fragment: false }
     }
 
+    /// Returns the encoded size of these fields.
     fn bytes(&self) -> usize {
         let numbers =
             [self.watch_id, self.created.into(), self.canceled.into(), self.compact_revision, self.fragment.into()];
@@ -42,8 +43,8 @@ impl<'a> Fields<'a> {
         header_bytes(self.header) + numbers.into_iter().map(number_bytes).sum::<usize>() + reason
     }
 
-    /// How many of `events` one part of a split response takes: as many as stay below `bytes_max`, one at least. All of
-    /// them when the whole response is below it.
+    /// Returns how many of `events` go into the next fragment of a response: as many as keep the fragment below
+    /// `bytes_max`, but at least one, because an event is never split.
     pub(super) fn part_length(&self, events: &[Bytes], bytes_max: usize) -> usize {
         let mut bytes = Self { fragment: true, ..*self }.bytes();
         for (number, event) in events.iter().enumerate() {
@@ -56,10 +57,11 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Appends a framed response.
+/// Appends a `WatchResponse` in a gRPC frame.
 pub(super) fn put_response(out: &mut Vec<u8>, fields: &Fields<'_>, events: &[Bytes]) {
     let length = fields.bytes() + events.iter().map(event_bytes).sum::<usize>();
     out.reserve(FRAME_HEAD_BYTES + length);
+
     put_frame_head(out, length);
     put_header(out, fields.header);
     put_number(out, TAG_WATCH_ID, fields.watch_id);
@@ -110,6 +112,7 @@ mod tests {
                 reason,
                 fragment: flag,
             };
+
             let mut out = b"before".to_vec();
             put_response(&mut out, &fields, &encoded[..count]);
             let expected = framed(&WatchResponse {

@@ -1,7 +1,7 @@
-//! From a request to its caller, and from the caller's rights to an [`Authorized`].
+//! Identifies the user of a request, checks the user's permissions, and creates the [`Authorized`].
 //!
-//! The store's [`authorize`](quorate_store::auth::AuthView::authorize) decides. With authentication off, a request costs one atomic
-//! load here.
+//! The store's [`authorize`](quorate_store::auth::AuthView::authorize) makes the decision. While authentication is off,
+//! this step only reads one atomic value.
 
 use super::Request;
 use super::authorized::{Authorized, Who};
@@ -14,45 +14,46 @@ use quorate_proto::method::Access;
 use quorate_store::auth::{Act, AuthError};
 use std::sync::Arc;
 
-/// Checking a lease takes as long as making so many bytes of an answer.
+/// Work to check the permissions for one lease, in bytes of a reply that take as long to encode.
 const LEASE_WORK: u64 = 128;
 
-/// The state of users and roles by which a request is authorized.
+/// How up to date the users and roles must be when a request is authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// The state that this member has applied. It needs no leader.
+    /// Uses the state that this member has applied. This works without a leader.
     Applied,
-    /// The state after a read barrier, which also makes the handler's reads linearizable.
+    /// Uses the state after a read barrier, which also makes the handler's reads linearizable.
     Linearizable,
-    /// The applied state may let the request through, because the log or a later read decides again. A refusal waits for a barrier,
-    /// since the right may have been granted a moment ago.
+    /// Allows the request if the applied state does, because the apply loop or a later read checks it again. Refuses it
+    /// only after a read barrier, because the permission may have been granted a moment ago.
     Provisional,
 }
 
-/// Why the applied state does not authorize a request.
+/// The reason why the applied state does not authorize a request.
 enum Refusal {
     Token(Unidentified),
     Rights(AuthError),
 }
 
 impl Request {
-    /// Identifies the caller and checks its right to the act.
+    /// Identifies the user and checks that the user may perform the act.
     pub(crate) async fn authorize(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Result<Authorized, Status> {
         if freshness == Freshness::Linearizable {
             self.gate.backend.read_barrier().await?;
         }
         if matches!(act, Act::LeaseLeases) && self.gate.backend.reader().auth_enabled() {
-            // The check visits every lease, also for a caller that it refuses.
+            // The check visits every lease, even if it ends in a refusal, so it waits for the connection's turn.
             Box::pin(turns::next(self.connection().number())).await;
             turns::made(LEASE_WORK * self.gate.backend.reader().stats().leases);
         }
         match self.try_authorize(act) {
             Ok(authorized) => Ok(authorized),
-            // The box keeps the future of a permitted call small.
+            // Boxing this rare path keeps the future of a permitted call small.
             Err(refusal) => Box::pin(self.authorize_again(act, freshness, refusal)).await,
         }
     }
 
+    /// Repeats a failed authorization after a read barrier, if stale state on this member may have caused the refusal.
     async fn authorize_again(
         self: &Arc<Self>,
         act: Act<'_>,
@@ -71,13 +72,14 @@ impl Request {
         self.authorize_applied(act)
     }
 
-    /// Authorizes by the applied state, without waiting. A token that this member has not heard of is invalid.
+    /// Authorizes against the applied state, without waiting. A token whose login this member has not applied is
+    /// invalid.
     pub(crate) fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
         self.try_authorize(act).map_err(|refusal| self.status_of(refusal))
     }
 
-    /// As [`Self::authorize_applied`]. `None`: the token is of a log-in that this member has not applied, and it must
-    /// [catch up](Self::catch_up) first.
+    /// Authorizes like [`Self::authorize_applied`], but returns `None` if this member has not applied the token's login
+    /// yet. The caller must then [catch up](Self::catch_up) and try again.
     pub(crate) fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
         match self.try_authorize(act) {
             Err(Refusal::Token(Unidentified::Ahead)) => None,
@@ -85,14 +87,15 @@ impl Request {
         }
     }
 
-    /// Returns when this member has applied every change of users and roles that was acknowledged before.
+    /// Waits until this member has applied every change of users and roles that was acknowledged before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), CallError> {
         self.gate.backend.read_barrier().await
     }
 
     fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
         let reader = self.gate.backend.reader();
-        // The mark is read first, so that a change in between counts as one that came after.
+        // Read the mark before the check. A change of users or roles during the check then leaves the mark outdated,
+        // and `Authorized::confirmed` checks again.
         let mark = reader.auth_mark();
         if !reader.auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
             return Ok(Authorized::new(self, Who::Unasked, mark));
@@ -103,10 +106,12 @@ impl Request {
         Ok(Authorized::new(self, who, mark))
     }
 
+    /// Identifies the user by the request's token or, without a token, by the client's certificate.
     fn identify(&self) -> Result<Who, Unidentified> {
         let Some(credentials) = &self.credentials else {
             return Ok(Who::Nobody);
         };
+
         let view = self.gate.backend.reader().auth();
         if let Some(token) = credentials.token() {
             return self
@@ -124,6 +129,7 @@ impl Request {
         })
     }
 
+    /// Converts a refusal into the error for the client, and logs an invalid token.
     fn status_of(&self, refusal: Refusal) -> Status {
         match refusal {
             Refusal::Rights(error) => error.into(),

@@ -1,4 +1,5 @@
-//! A request that has passed authorization: a handler's only way to the member. Writes are in [`super::write`].
+//! An authorized request, which is a handler's only access to the member. Its methods for writes are in
+//! [`super::write`].
 
 use super::{Gate, Request};
 use crate::auth::{Authenticator, Identity};
@@ -13,22 +14,22 @@ use quorate_store::error::Error;
 use quorate_store::reader::StoreReader;
 use std::sync::Arc;
 
-/// The prefix that keeps users of the v2 API apart from those of v3, in log-ins and in commands.
+/// Prefix of v2 user names in password checks and in commands. It keeps them distinct from v3 users of the same name.
 pub(super) const V2_USER_PREFIX: &str = "v2/";
 
-/// The caller.
+/// The identity of the client that sent a request.
 #[derive(Clone, Debug)]
 pub(super) enum Who {
-    /// It was not identified: authentication was off, or the method is public.
+    /// The client was not identified, because authentication was off or the method is public.
     Unasked,
-    /// It has no credentials.
+    /// The client sent no credentials.
     Nobody,
     User(Identity),
     V2User(Arc<str>),
 }
 
 impl Who {
-    /// The caller as the store authorizes it now, and as a command names it.
+    /// Returns the `Caller` that the store authorizes and that a command carries, or `None` if there is no user.
     pub(super) fn caller(&self, reader: &StoreReader) -> Option<Caller> {
         match self {
             Self::Unasked | Self::Nobody => None,
@@ -38,7 +39,7 @@ impl Who {
     }
 }
 
-/// A request with its caller, for as long as it goes on. Only the request layer can make one.
+/// An authorized request with the identity of its client. Only the request layer can create this type.
 #[derive(Clone)]
 pub(crate) struct Authorized {
     pub(super) request: Arc<Request>,
@@ -64,7 +65,7 @@ impl Authorized {
         self.request.connection()
     }
 
-    /// The member. A command on the caller's behalf goes through [`Self::propose`].
+    /// Returns the member. To propose a command on the client's behalf, use [`Self::propose`] instead.
     pub(crate) fn member(&self) -> &Backend {
         &self.request.gate.backend
     }
@@ -85,17 +86,17 @@ impl Authorized {
         &self.request.gate.authenticator
     }
 
-    /// The header of an answer as of `revision`.
+    /// Returns a response header with the given revision.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         self.gate().header(revision)
     }
 
-    /// Whether authentication was on when the request was authorized.
+    /// Returns whether the client was identified. That is false if authentication was off or the method is public.
     pub(crate) fn is_identified(&self) -> bool {
         !matches!(self.who, Who::Unasked)
     }
 
-    /// Checks the right to a further act, as of now.
+    /// Checks the permission for another act against the current users and roles.
     pub(crate) fn check(&self, act: Act<'_>) -> Result<(), Status> {
         if !self.is_identified() {
             return self.request.authorize_applied(act).map(drop);
@@ -103,14 +104,15 @@ impl Authorized {
         Ok(self.reader().authorize(self.who.caller(self.reader()).as_ref(), act)?)
     }
 
-    /// As [`Self::check`], for a watcher. Another password does not end it; the loss of its user or its right does.
+    /// Checks a watcher's permission like [`Self::check`], but ignores the age of its credentials. So a watcher
+    /// survives a change of the password, and ends if its user is deleted or loses the permission.
     pub(crate) fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
         let caller = self.who.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
         Ok(self.reader().authorize(caller.as_ref(), act)?)
     }
 
-    /// Passes on what was read for the authorized act, also its error, unless the caller has lost its right since. So nothing is shown
-    /// that was written after the right was taken away.
+    /// Returns the result of a read, or the read's error, unless the user has lost the permission for `act` since the
+    /// authorization. So a client never sees data that was written after its permission was revoked.
     pub(crate) fn confirmed<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
         if self.reader().auth_mark() != self.mark {
             self.check(act)?;
@@ -118,7 +120,8 @@ impl Authorized {
         Ok(read?)
     }
 
-    /// Runs a long read on another thread, when it is this connection's turn. `is_large`: it holds so much memory that it runs alone.
+    /// Runs a long read on a blocking thread, after waiting in the fair queue of long reads. `is_large` marks a read
+    /// that needs so much memory that no other long read may run beside it.
     pub(crate) async fn read_aside<T: Send + 'static>(
         &self,
         is_large: bool,
@@ -127,11 +130,11 @@ impl Authorized {
         let threads = if is_large { self.gate().settings.client_threads as u64 } else { 1 };
         let permit = self.gate().long_reads.acquire(self.connection().number(), threads).await;
 
-        // The thread keeps the permit, since it goes on when the caller gives up.
+        // The thread holds the permit, because the read continues even if the client cancels the call.
         let reading = tokio::task::spawn_blocking(move || (read(), permit));
         match reading.await {
             Ok((result, _permit)) => result,
-            // A panic ends the process, so the runtime is shutting down and will drop this task.
+            // A panic would have ended the process. So the runtime is shutting down, and it will drop this task.
             Err(_) => std::future::pending().await,
         }
     }

@@ -1,4 +1,5 @@
-//! What ends an answer that has no end of its own: the server stops, or a leader that the caller insists on is gone.
+//! Ends calls that could otherwise run forever, such as watches. Such a call ends when the server stops, or when the
+//! client requires a leader and this member has none.
 
 use super::{Gate, Reply, Request};
 use futures::stream::poll_fn;
@@ -12,24 +13,25 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// Looks, an election timeout apart, that must find no leader before a caller is told (as in etcd).
+/// Number of consecutive checks, one election timeout apart, that must find no leader before a call fails (as in etcd).
 const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
 
-/// Watches for the end.
+/// Detects when a streaming call must end.
 pub(crate) struct Ending {
     gate: Arc<Gate>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Timer for the leader checks, or `None` if the client does not require a leader.
     leader_looks: Option<Interval>,
     looks_without_leader: u32,
 }
 
-/// Returns when the server stops.
+/// Waits until the server stops.
 async fn stopped(mut stopping: watch::Receiver<bool>) {
-    // A sender that is gone means the same.
+    // A dropped sender also means that the server stops.
     let _ = stopping.wait_for(|stop| *stop).await;
 }
 
-/// Ticks a period apart, for the first time one period from now. A late tick delays the next one.
+/// Returns a timer that ticks every `period`, starting one period from now. A late tick delays the following ticks.
 pub(crate) fn every(period: Duration) -> Interval {
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -37,7 +39,7 @@ pub(crate) fn every(period: Duration) -> Interval {
 }
 
 impl Request {
-    /// Waits for an answer for as long as that takes, but not longer than the server serves.
+    /// Waits for `answer` without a timeout. Fails if the server stops first.
     pub(crate) async fn unless_stopped<T>(&self, answer: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         tokio::select! {
             outcome = answer => outcome,
@@ -47,7 +49,7 @@ impl Request {
 }
 
 impl Ending {
-    /// Of a request.
+    /// Starts to watch for the conditions that end `request`.
     pub(crate) fn new(request: &Request) -> Self {
         Self {
             gate: request.gate.clone(),
@@ -57,11 +59,12 @@ impl Ending {
         }
     }
 
-    /// Ready when the answer must end, with what its caller is told.
+    /// Returns the error for the client once the call must end.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
         }
+
         if let Some(looks) = &mut self.leader_looks {
             while looks.poll_tick(cx).is_ready() {
                 let leaderless = self.gate.backend.status().leader == 0;
@@ -74,7 +77,7 @@ impl Ending {
         Poll::Pending
     }
 
-    /// An answer that ends when it must.
+    /// Wraps a stream so that it fails as soon as the call must end.
     pub(crate) fn limit(mut self, mut stream: ChunkStream) -> Reply {
         Reply::Stream(Box::pin(poll_fn(move |cx| match self.poll(cx) {
             Poll::Ready(status) => Poll::Ready(Some(Err(status))),

@@ -1,33 +1,38 @@
-//! A semaphore whose waiters are served by weighted fair queueing, connection by connection.
+//! A semaphore that serves its waiters by weighted fair queueing across connections.
 //!
-//! Each request gets a virtual finish time: its amount after the connection's previous request, or after now. The earliest is
-//! served first. So a light request passes the heavy ones of all other connections, and a connection that queues much delays only
-//! itself.
+//! Each request gets a virtual finish time. This is the request's amount plus the finish time of the connection's
+//! previous request, or plus the current virtual time if that is later. The request with the earliest finish time is
+//! served first. So a light request overtakes the heavy requests of other connections, and a connection that queues
+//! many requests delays only itself.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// See the module.
+/// A semaphore that shares its capacity fairly between connections.
 pub(super) struct FairQueue(Mutex<State>);
 
-/// A request's virtual finish time, and a number that makes it unique.
+/// A request's position in the queue: its virtual finish time, and a serial number that breaks ties.
 type Tag = (u64, u64);
 
 struct State {
+    /// The part of the capacity that no permit holds.
     free: u64,
-    /// The virtual time: the service that each busy connection has had.
+    /// The virtual time. It advances by the amount of each finished request, divided by the number of busy connections.
     now: u64,
+    /// Serial number of the latest request.
     serial: u64,
-    /// The connections with requests that wait or are served.
+    /// The connections that have waiting or running requests.
     connections: HashMap<u32, Busy>,
     waiting: BTreeMap<Tag, Waiter>,
 }
 
 #[derive(Default)]
 struct Busy {
+    /// Number of the connection's waiting and running requests.
     requests: usize,
+    /// Virtual finish time of the connection's latest request.
     finish: u64,
 }
 
@@ -36,7 +41,8 @@ struct Waiter {
     served: oneshot::Sender<()>,
 }
 
-/// A place in the queue, and then a share of the capacity. Dropping it gives either back.
+/// A request's place in the queue while it waits, and its share of the capacity once it is served. Dropping the permit
+/// releases the place or the share.
 pub(super) struct Permit {
     queue: Arc<FairQueue>,
     connection: u32,
@@ -50,10 +56,11 @@ impl FairQueue {
         Arc::new(Self(Mutex::new(state)))
     }
 
-    /// Waits for `amount`, which is at most the capacity.
+    /// Waits until `amount` of the capacity is granted to this request. `amount` must not exceed the capacity.
     pub(super) async fn acquire(self: &Arc<Self>, connection: u32, amount: u64) -> Permit {
         let (served, turn) = oneshot::channel();
         let tag = self.0.lock().enter(connection, Waiter { amount, served });
+        // Create the permit before waiting, so that dropping this future removes the request from the queue.
         let permit = Permit { queue: self.clone(), connection, tag, amount };
 
         turn.await.expect("a waiter leaves the queue when it is served, or with its permit");
@@ -62,6 +69,7 @@ impl FairQueue {
 }
 
 impl State {
+    /// Queues a request, and serves it at once if it is first and fits.
     fn enter(&mut self, connection: u32, waiter: Waiter) -> Tag {
         let busy = self.connections.entry(connection).or_default();
         busy.requests += 1;
@@ -74,11 +82,12 @@ impl State {
         tag
     }
 
+    /// Serves waiters in the order of their finish times, until the first one does not fit.
     fn serve(&mut self) {
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().amount <= self.free) {
             let waiter = first.remove();
             self.free -= waiter.amount;
-            // A caller that is giving up returns the amount with its permit.
+            // Sending fails if the waiter is being cancelled. Dropping its permit then returns the amount.
             let _ = waiter.served.send(());
         }
     }
@@ -87,6 +96,7 @@ impl State {
 impl Drop for Permit {
     fn drop(&mut self) {
         let state = &mut *self.queue.0.lock();
+        // A request that is not in the queue was served, and holds a share of the capacity.
         if state.waiting.remove(&self.tag).is_none() {
             state.free += self.amount;
             state.now += self.amount.div_ceil(state.connections.len() as u64);

@@ -1,13 +1,14 @@
-//! The one way of every request to the member, whatever its door.
+//! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`Door`]).
 //!
 //! ```text
 //! door -> Origin -> Request -> identify, authorize -> Authorized -> admit (cost, quota) -> handler -> Record
 //! ```
 //!
-//! The [`Gate`] keeps the member in a private field. A door makes a [`Request`], which cannot reach the store. Only a successful
-//! authorization turns it into an [`Authorized`], and handlers read and propose through that.
+//! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
+//! a [`Request`], which cannot reach the store. Only a successful authorization turns it into an [`Authorized`],
+//! through which handlers read and propose.
 //!
-//! The gRPC proxy has no member. It shares [`Origin`], which counts the memory of a client's messages.
+//! The gRPC proxy has no member, but it also uses [`Origin`], which counts the memory of a client's messages.
 
 mod authorize;
 mod authorized;
@@ -51,31 +52,31 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
-/// A message may be so much larger than the largest request (etcd's allowance for its frame).
+/// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// The work of all writes under way: the largest one, and light ones beside it.
+/// Maximum total work of the costly writes in flight. It leaves room for light writes beside the most expensive one.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
-/// The memory of all snapshots under way, in KiB.
+/// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
-/// Renewals of all streams under way at a time, beside one for each stream.
+/// Maximum number of lease renewals in flight on all streams. Each stream may have one more that is not counted.
 const RENEWALS_MAX: usize = 8_192;
 
-/// Turns true when the server stops.
+/// A signal that becomes true when the server stops.
 pub(crate) type Stopping = Receiver<bool>;
 
 /// The settings of the services.
 pub(crate) struct Settings {
-    /// `--election-timeout`: how long a leader may be silent before callers that want one are told.
+    /// `--election-timeout`. Streams that require a leader check for one at this interval.
     pub(crate) election_timeout: Duration,
-    /// `--strict-reconfig-check`.
+    /// The value of `--strict-reconfig-check`.
     pub(crate) strict_reconfig: bool,
-    /// `--max-learners`.
+    /// The value of `--max-learners`.
     pub(crate) learners_max: u32,
-    /// How many threads serve clients.
+    /// Number of threads that serve clients.
     pub(crate) client_threads: usize,
 }
 
-/// The member behind its checks, and the bounds that all requests share.
+/// Guards the access to the member, and holds the limits that all requests share.
 pub(crate) struct Gate {
     backend: Backend,
     peers: Transport,
@@ -83,15 +84,15 @@ pub(crate) struct Gate {
     authenticator: Authenticator,
     tracer: Option<Arc<Tracer>>,
     space: space::Space,
-    /// Writes whose cost depends on the data take turns by their work.
+    /// Fair queue for writes whose cost depends on the data, weighted by their work.
     costly_writes: Arc<FairQueue>,
-    /// Long reads take turns on as many threads as serve clients.
+    /// Fair queue for long reads. It admits as many at a time as there are client threads.
     long_reads: Arc<FairQueue>,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
-    /// One permit for each KiB of the snapshots under way.
+    /// One permit for each KiB of memory of the snapshots that are being sent.
     pub(crate) snapshots: Arc<Semaphore>,
-    /// One permit for each renewal of a lease that is under way beside others of its stream.
+    /// One permit for each lease renewal that starts while its stream has another renewal in flight.
     pub(crate) renewals: Arc<Semaphore>,
     /// The cluster's id as the v2 API shows it.
     pub(crate) cluster_id_text: HeaderValue,
@@ -129,17 +130,18 @@ impl Gate {
         self.backend.limits()
     }
 
-    /// The largest message of a caller, in bytes.
+    /// Returns the size of the largest message that a client may send, in bytes.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// How deep transactions may nest: the outermost one, and one level for each operation.
+    /// Returns the maximum nesting depth of a transaction: the outermost level, and one level for each allowed
+    /// operation.
     pub(crate) fn txn_levels_max(&self) -> usize {
         self.limits().txn_operations_max.saturating_add(1)
     }
 
-    /// The header of an answer as of `revision`.
+    /// Returns a response header with the given revision.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         let identity = self.backend.identity();
         ResponseHeader {
@@ -150,17 +152,18 @@ impl Gate {
         }
     }
 
-    /// The header of an answer as of now. etcd shows it to callers that it refuses, too.
+    /// Returns a response header with the current revision. It needs no authorization, because etcd also sends it to
+    /// clients that it refuses.
     pub(crate) fn newest_header(&self) -> ResponseHeader {
         self.header(self.backend.reader().revision())
     }
 
-    /// Whether this member is a learner.
+    /// Returns whether this member is a learner.
     pub(crate) fn is_learner(&self) -> bool {
         self.backend.status().is_learner
     }
 
-    /// Whether this member's data is not to be trusted.
+    /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
     pub(crate) fn is_quarantined(&self) -> bool {
         self.backend.reader().is_quarantined()
     }
@@ -171,14 +174,14 @@ pub(crate) struct Request {
     gate: Arc<Gate>,
     origin: Origin,
     credentials: Option<Box<Credentials>>,
-    /// Whether it must fail at a member that knows no leader.
+    /// Whether the request must fail if this member knows no leader.
     require_leader: bool,
     stopping: Stopping,
-    /// Its newest command; 0: it had none.
+    /// Id of the last command that the request proposed, or 0 if it proposed none.
     command: AtomicU64,
-    /// Whether it is a transaction that can write nothing.
+    /// Whether the request is a transaction without puts and deletions.
     reads_only: AtomicBool,
-    /// Counts the decoded message and its copies.
+    /// The memory permit for the decoded message and its copies.
     decoded: Mutex<Option<Held>>,
 }
 
@@ -192,10 +195,11 @@ impl Request {
     ) -> Arc<Self> {
         let credentials = match origin.door {
             Door::Grpc | Door::Page => Credentials::read(metadata, origin.common_name.as_ref()),
-            // As in etcd, whose gateway calls with a certificate of its own.
+            // The client's certificate is ignored, as in etcd, whose gateway calls with a certificate of its own.
             Door::Json | Door::WebSocket | Door::Peer => Credentials::read(metadata, None),
             Door::V2 => None,
         };
+
         Arc::new(Self {
             gate: gate.clone(),
             origin,
@@ -224,17 +228,19 @@ impl Request {
         self.stopping.clone()
     }
 
-    /// Keeps a permit until the request and everything that it authorized are dropped.
+    /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
+    /// dropped.
     pub(crate) fn keep(&self, decoded: Held) {
         *self.decoded.lock() = Some(decoded);
     }
 
-    /// Marks a transaction that can write nothing, which the metrics time apart.
+    /// Marks the request as a read-only transaction. The metrics have separate histograms for these.
     pub(crate) fn note_reads_only(&self) {
         self.reads_only.store(true, Relaxed);
     }
 
-    /// Whether this member answers the method at all.
+    /// Checks that this member can serve the method in its current state: without a leader, as a learner, or in
+    /// quarantine.
     pub(crate) fn check_member(&self, method: Method) -> Result<(), Status> {
         let status = self.gate.backend.status();
         if self.require_leader && status.leader == 0 {

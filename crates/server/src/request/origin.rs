@@ -1,4 +1,5 @@
-//! Where a request comes from, and the memory of its messages. Members and the gRPC proxy share this.
+//! The origin of a request, and the accounting of its messages' memory. Both members and the gRPC proxy use this
+//! module.
 
 use bytes::Bytes;
 use http_body::Body;
@@ -11,26 +12,27 @@ use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
-/// Outside the KV service a request's texts are copied up to so many times: a lock's name becomes keys, ranges and transactions.
+/// Maximum number of copies that a handler outside the KV service makes of a request's strings. For example, a lock's
+/// name is copied into keys, ranges and transactions.
 const COPIES: usize = 8;
-/// A decoded message up to this size is not counted: the bound on calls bounds it.
+/// A decoded message up to this size needs no memory permit. The limit on concurrent calls bounds their total memory.
 const SMALL_BYTES: usize = 1 << 10;
 
-/// The protocol by which a request came.
+/// The protocol over which a request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Door {
     Grpc,
     Json,
     WebSocket,
     V2,
-    /// A page that needs a user.
+    /// An HTTP page that requires authentication.
     Page,
-    /// The peer port, which takes promotions as etcd's does.
+    /// The peer port, which accepts requests to promote a learner, as etcd's peer port does.
     Peer,
 }
 
 impl Door {
-    /// The name in the log.
+    /// Returns the protocol's name for log lines.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Grpc => "grpc",
@@ -43,13 +45,13 @@ impl Door {
     }
 }
 
-/// The sender of a request, as far as its connection tells.
+/// The facts about a request's sender that are known from its connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     pub(crate) door: Door,
     /// The connection, with its address and its share of the memory.
     pub(crate) connection: Opened,
-    /// The name in the client's verified certificate.
+    /// The common name in the client's verified certificate.
     pub(crate) common_name: Option<Arc<str>>,
 }
 
@@ -58,7 +60,8 @@ impl Origin {
         Self { door, connection: info.connection.clone(), common_name: info.common_name.clone() }
     }
 
-    /// The messages of a request's body. Each is counted until its last part is dropped.
+    /// Returns a reader for the messages in a request's body. Each message counts against the connection's memory until
+    /// its last slice is dropped.
     pub(crate) fn messages<B>(&self, body: B, bytes_max: usize, encoding: Option<String>) -> MessageReader<B>
     where
         B: Body<Data = Bytes> + Unpin,
@@ -66,8 +69,9 @@ impl Origin {
         MessageReader::new(body, bytes_max, encoding).within(self.connection.clone())
     }
 
-    /// Checks a message's shape, and waits until it may be decoded. Returns the permit for the decoded message and its copies,
-    /// which may take a hundred times the bytes that were sent.
+    /// Checks a message's structure, and waits until the message may be decoded. Returns the memory permit for the
+    /// decoded message and its copies, which can be a hundred times larger than the encoded message. A small message
+    /// needs no permit.
     pub(crate) async fn admit(
         &self,
         method: Method,
@@ -80,7 +84,8 @@ impl Origin {
             return Ok(None);
         }
 
-        // The turn comes first, since a message that waits for it is not decoded yet.
+        // Wait for the connection's turn before taking the permit, because the memory is not needed until decoding
+        // starts.
         if bytes as u64 >= LARGE_BYTES {
             turns::next(self.connection.number()).await;
             turns::made(bytes as u64);

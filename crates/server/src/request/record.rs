@@ -1,6 +1,6 @@
-//! The end of every call: its counters, its span, and its line in the log if it was slow.
+//! Records the end of every call: updates the metrics, ends the span, and logs the call if it was slow.
 //!
-//! Invariant: each call is counted once. One that is dropped on the way was cancelled by its client.
+//! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
 
 use super::Request;
 use super::slow::{self, Told};
@@ -22,14 +22,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::time::{Sleep, sleep_until};
 
-/// The end of a call whose caller went away.
+/// The status that is recorded for a call that the client abandoned.
 const GIVEN_UP: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
 
-/// A method's answer.
+/// The reply of a handler.
 pub(crate) enum Reply {
     /// One framed message.
     Message(Bytes),
-    /// Framed messages as they come.
+    /// A stream of framed messages.
     Stream(ChunkStream),
 }
 
@@ -39,14 +39,15 @@ impl From<Bytes> for Reply {
     }
 }
 
-/// One call from its start to its end.
+/// Tracks one call from its start to its end, for metrics, tracing and the log of slow requests.
 pub(crate) struct Record {
     pub(super) request: Arc<Request>,
     pub(super) method: Method,
     pub(super) started: Instant,
     has_ended: bool,
     span: Option<Box<OpenSpan>>,
-    /// The caller's message, for the line about a slow call. A caller that sent none has itself to blame.
+    /// The request message, which is kept to log a slow call. A call whose message never arrived is not logged, because
+    /// the client caused the delay.
     message: Option<Bytes>,
 }
 
@@ -66,18 +67,19 @@ impl Record {
         self.method
     }
 
-    /// Where the parts of the call are told, if it has a span.
+    /// Returns the recorder for the stages of the call, if the call is traced.
     pub(crate) fn stages(&self) -> Option<Arc<Stages>> {
         self.span.as_ref().map(|span| span.stages())
     }
 
-    /// The only message of the caller arrived.
+    /// Counts the call's only request message, and keeps it if the call may be logged as slow.
     pub(crate) fn received(&mut self, message: &Bytes) {
         self.request.count_received(self.method, message);
         self.message = slow::is_told(self.method).then(|| message.clone());
     }
 
-    /// Counts the outcome. A stream is counted while it lasts, and ends at the deadline.
+    /// Records the outcome and returns it. A stream is wrapped, so that its messages are counted as they are sent and
+    /// it fails at the deadline.
     pub(crate) fn finish(mut self, outcome: Result<Reply, Status>, deadline: Option<Instant>) -> Result<Reply, Status> {
         match outcome {
             Ok(Reply::Message(bytes)) => {
@@ -118,11 +120,12 @@ impl Record {
     }
 }
 
+/// Updates the counters and latency histograms for a call that has ended.
 fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, seconds: f64) {
     let counters = metrics.method(method);
     counters.handled[code as usize].increment();
     if code != Code::Ok && method.kind() == Kind::Unary {
-        // As etcd counts: an error is what the caller got instead of its message.
+        // etcd counts the error of a unary call as a sent message.
         counters.messages_sent.increment();
     }
 
@@ -152,14 +155,14 @@ impl Drop for Record {
 }
 
 impl Request {
-    /// Counts a message of the caller.
+    /// Counts a message from the client in the metrics.
     pub(crate) fn count_received(&self, method: Method, message: &[u8]) {
         self.gate.metrics.method(method).messages_received.increment();
         self.gate.metrics.counts.client_received_bytes.add(message.len() as u64);
     }
 }
 
-/// A streamed answer with its record.
+/// A streamed reply that records its call when it ends.
 struct Recorded {
     stream: ChunkStream,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -176,6 +179,7 @@ impl Stream for Recorded {
         if record.has_ended {
             return Poll::Ready(None);
         }
+
         let is_late = deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
         let item = if is_late { Some(Err(DEADLINE_EXCEEDED)) } else { ready!(stream.as_mut().poll_next(cx)) };
 

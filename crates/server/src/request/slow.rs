@@ -1,6 +1,6 @@
-//! Unary requests that took long, and at the level `debug` all of them, told in etcd's words.
+//! Logs slow unary requests in etcd's format. At the log level `debug`, fast ones are logged too.
 //!
-//! The invariant: a line names keys and sizes, never a value, and nothing at all of what the auth service is asked.
+//! A log line contains keys and sizes, but never a value, and never the content of a request to the auth service.
 
 use super::{Gate, Record};
 use bytes::Bytes;
@@ -23,37 +23,38 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 use tracing::level_filters::LevelFilter;
 
-/// Bytes of a request's description at the most.
+/// Size in bytes at which the description of a transaction is cut off.
 const CONTENT_BYTES_MAX: usize = 2048;
-/// Bytes of a key that are told.
+/// Maximum number of bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 256;
-/// As etcd logs what it does not count.
+/// The value that etcd logs for a count that it does not compute.
 const NOT_COUNTED: i64 = -1;
 
-/// What an answer came to, for its line.
+/// The outcome of a call, as far as the log line needs it.
 #[derive(Clone, Copy)]
 pub(super) enum Told<'a> {
     /// One framed message.
     Message(&'a Bytes),
-    /// A message made in pieces: its length with its frame, once the last one was taken.
+    /// A message that was sent in pieces, with its total length including the frame head.
     Pieces(u64),
-    /// None.
+    /// The call failed with this error.
     Refused(&'a Status),
 }
 
-/// Tells of a call that came to its end, if it was slow.
+/// Logs a call that has ended, if it was slow or the log level is `debug`.
 pub(super) fn tell_if_slow(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
     if took > record.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
         tell(record, request, answer, took);
     }
 }
 
-/// Whether a method's calls have such a line. Calls that wait for others take as long as their callers want.
+/// Returns whether calls of a method can be logged as slow. Streams are not, and neither are calls that wait for other
+/// clients (locks, elections), because clients decide how long these take.
 pub(super) fn is_told(method: Method) -> bool {
     method.kind() == Kind::Unary && !method.has(Property::Waits)
 }
 
-/// Tells of a range that was slow to find.
+/// Logs etcd's warning "apply request took too long" if the lookup of a range was slow.
 pub(crate) fn tell_if_slow_range(
     gate: &Gate,
     request: &RangeRequest,
@@ -64,6 +65,7 @@ pub(crate) fn tell_if_slow_range(
     if took <= expected {
         return;
     }
+
     gate.metrics.counts.slow_applies.increment();
     let mut content = String::new();
     range(&mut content, request);
@@ -73,6 +75,7 @@ pub(crate) fn tell_if_slow_range(
         }
         Err(error) => (String::new(), error.to_string()),
     };
+
     tracing::warn!(
         took = duration_text(took),
         "expected-duration" = duration_text(expected),
@@ -84,6 +87,7 @@ pub(crate) fn tell_if_slow_range(
     );
 }
 
+/// Writes the "request stats" line of a call: as a warning if the call was slow, and at the level `debug` otherwise.
 #[cold]
 fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
     let (gate, origin, method) = (record.request.gate(), record.request.origin(), record.method);
@@ -97,13 +101,15 @@ fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
         Told::Pieces(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
         Told::Refused(status) => (0, 0, status.message.to_string()),
     };
+
     let metrics = &gate.metrics;
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
-    // Of a command that was applied: until its outcome had found its caller.
+    // For an applied command, the remaining time is mostly the time that its result took to reach the caller.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
     let lag = gate.backend.commit_index().saturating_sub(gate.backend.reader().applied_index());
+
     macro_rules! line {
         ($level:ident) => {
             tracing::$level!(
@@ -137,6 +143,7 @@ fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
     }
 }
 
+/// Returns the "response count" of the log line. For a range, this is the number of keys that matched.
 fn response_count(method: Method, framed: &Bytes) -> i64 {
     if method != Method::Range || framed.len() < FRAME_HEAD_BYTES {
         return if matches!(method, Method::Put | Method::Txn) { 0 } else { NOT_COUNTED };
@@ -144,13 +151,14 @@ fn response_count(method: Method, framed: &Bytes) -> i64 {
     RangeResponse::decode(framed.slice(FRAME_HEAD_BYTES..)).map_or(NOT_COUNTED, |response| response.count)
 }
 
-/// A request in words.
+/// The fields "request count" and "request content" of a log line.
 struct Description {
     count: i64,
     content: String,
 }
 
-/// Looks at the request's bytes as warily as the call did: what was refused as too deep for the decoder is slow, too.
+/// Decodes and describes a request. The decoder gets the same depth limit as in the call itself, because a request that
+/// was refused as too deeply nested can also be logged as slow.
 fn describe(method: Method, request: &Bytes, txn_levels_max: usize) -> Description {
     let mut content = String::new();
     let count = match method {
@@ -203,7 +211,7 @@ fn range(out: &mut String, request: &RangeRequest) {
     switch(out, "count_only", request.count_only);
 }
 
-/// Never its value.
+/// Describes a put with the size of its value, but never the value itself.
 fn put(out: &mut String, request: &PutRequest) {
     key(out, "key", &request.key);
     number(out, "value_size", request.value.len() as i64);
@@ -237,7 +245,7 @@ fn txn(out: &mut String, request: &TxnRequest) {
     out.push('>');
 }
 
-/// Never what a value is compared with.
+/// Describes a comparison without its operand, which may be a secret value.
 fn comparison(out: &mut String, compare: &Compare) {
     if out.len() > CONTENT_BYTES_MAX {
         return;
@@ -281,6 +289,7 @@ mod tests {
         let request =
             RangeRequest { key: "a".into(), range_end: b"b\x00".to_vec().into(), limit: 3, ..Default::default() };
         assert_eq!(content(Method::Range, &request), "key:\"a\" range_end:\"b\\x00\" limit:3 ");
+
         let put = |key| RequestOp { request: Some(Operation::RequestPut(secret_put(key))) };
         let inner = TxnRequest { success: vec![put("inner")], ..Default::default() };
         let compare = Compare {
@@ -310,13 +319,14 @@ mod tests {
         assert_eq!(describe(Method::Put, &Bytes::from_static(b"\xff"), 128).count, NOT_COUNTED);
     }
 
-    /// The log line of a slow request decodes the request again. A decoder recurses as deep as the request nests, so this path
-    /// needs the same bound on depth as the first one: without it a refused request can end the process.
+    /// Logging a slow request decodes it again, and the decoder recurses as deep as the request nests. Without the
+    /// depth limit on this path, a refused request could overflow the stack and crash the process.
     #[test]
     fn what_nests_too_deep_is_not_looked_into() {
         let mut nested = Vec::new();
         for _ in 0..100_000 {
-            // From the inside out, each byte in its final place but reversed: `success` holding `request_txn`.
+            // Build the message backwards, from the innermost level outwards. Each level is a `success` field (0x12)
+            // that holds a `request_txn` field (0x22).
             for tag in [0x22, 0x12] {
                 let mut length = Vec::new();
                 prost::encoding::encode_varint(nested.len() as u64, &mut length);

@@ -1,6 +1,8 @@
-//! `--quota-backend-bytes`: a write reserves its room until it is applied. One without room is refused, and raises the alarm.
+//! Enforces `--quota-backend-bytes`. A write reserves room below the quota until it is applied. A write that does not
+//! fit is refused and raises the alarm.
 //!
-//! [`quorate_store::quota`] says what fits, and [`quorate_store::reader::upkeep`] which writes may use the reserve.
+//! [`quorate_store::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
+//! use the reserve above the quota.
 
 use quorate_member::backend::Backend;
 use quorate_member::board::CallError;
@@ -17,32 +19,34 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// How often the first write in line checks whether those under way are applied.
+/// Interval at which the first waiting write checks whether the writes in flight have been applied.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// A write up to this size need not line up behind larger ones if it fits.
+/// A write up to this size skips the queue of waiting writes if it fits.
 const SMALL_BYTES: u64 = 4 << 10;
 
 /// The room that this member's writes have reserved.
 #[derive(Default)]
 pub(super) struct Space {
-    /// The bytes of writes that may not be applied yet.
+    /// Bytes reserved by writes that may not be applied yet.
     pending: AtomicU64,
-    /// The part of them whose callers have given up. Only a later command shows that these are applied or lost.
+    /// The part of `pending` that belongs to writes that timed out or were cancelled. These writes may still be
+    /// applied, so their room is released only after a later command has passed through the log.
     abandoned: AtomicU64,
-    /// The line of writes that wait for those under way.
+    /// The queue of writes that wait for room. The first write in the queue holds the lock.
     line: Mutex<()>,
 }
 
-/// The room of one write.
+/// The room that one write has reserved. Dropping it releases the room if the write is settled, and marks the room as
+/// abandoned otherwise.
 pub(super) struct Reserved<'a> {
     space: &'a Space,
     bytes: u64,
-    /// Whether the write is applied, or never will be.
+    /// Whether the write has been applied or is known never to be applied.
     is_settled: bool,
 }
 
 impl Reserved<'_> {
-    /// Notes that the write has an outcome, unless it may still be applied.
+    /// Marks the write as settled, unless it may still be applied.
     pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
         self.is_settled = !may_be_applied;
     }
@@ -59,23 +63,26 @@ impl Drop for Reserved<'_> {
 }
 
 impl Space {
-    /// Reserves room if the store is far from its quota. A write that stores nothing always has room.
+    /// Reserves room without waiting, if the store is far from its quota. A write that stores nothing always gets room.
     pub(super) fn try_reserve(&self, member: &Backend, bytes: u64) -> Option<Reserved<'_>> {
         if bytes == 0 {
             return Some(Reserved { space: self, bytes, is_settled: true });
         }
+
         let (quota, reader) = (member.limits().quota, member.reader());
         let is_roomy = !reader.is_short() && quota.has_room(reader.live_bytes() + bytes);
         if is_roomy && self.may_skip_line(bytes) { self.take(member, quota, bytes).ok() } else { None }
     }
 
-    /// Waits for room. `is_upkeep` says whether the write keeps the store about as large as it is.
+    /// Waits for room and reserves it. Fails if the write does not fit or the wait times out. `is_upkeep` returns
+    /// whether the write leaves the store's size about the same; such a write may use the reserve above the quota.
     pub(super) async fn reserve(
         &self,
         member: &Backend,
         bytes: u64,
         is_upkeep: impl FnOnce() -> bool,
     ) -> Result<Reserved<'_>, CallError> {
+        // Slow down writes near the quota, so that compaction has time to free space.
         let (limits, live_bytes) = (member.limits(), member.reader().live_bytes());
         if may_grow(member, bytes) && limits.quota.delay_ms(live_bytes + bytes) > 0 {
             sleep(Duration::from_millis(limits.quota.delay_ms(live_bytes + bytes))).await;
@@ -91,6 +98,7 @@ impl Space {
                 Err(Admission::Never)
             }
         };
+
         match timeout(member.call_timeout(), self.wait_in_line(member, bytes, attempt)).await {
             Ok(Ok(Some(reserved))) => Ok(reserved),
             Ok(Ok(None)) => Err(raise_alarm(member).await.into()),
@@ -99,7 +107,7 @@ impl Space {
         }
     }
 
-    /// `None`: the write does not fit.
+    /// Repeats `attempt` until the write gets room. Returns `None` if the write does not fit into the quota.
     async fn wait_in_line<'a>(
         &'a self,
         member: &Backend,
@@ -117,6 +125,7 @@ impl Space {
             if first_in_line.is_none() {
                 first_in_line = Some(self.line.lock().await);
             } else if abandoned > 0 {
+                // Once the probe is applied, each write that was abandoned before it is either applied or lost.
                 member.probe_log().await?;
                 self.abandoned.fetch_sub(abandoned, SeqCst);
                 self.pending.fetch_sub(abandoned, SeqCst);
@@ -126,12 +135,15 @@ impl Space {
         }
     }
 
+    /// Returns whether a write may try to reserve room without queueing: it is small, or no other write waits.
     fn may_skip_line(&self, bytes: u64) -> bool {
         bytes <= SMALL_BYTES || self.line.try_lock().is_ok()
     }
 
+    /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
     fn take(&self, member: &Backend, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
-        // A write enters the store's size before it leaves `pending`, so this order misses none.
+        // Read `pending` before the store's size. A write is added to the size before it leaves `pending`, so in this
+        // order every write is counted at least once.
         let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
         match quota.admits(member.reader().live_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(Reserved { space: self, bytes, is_settled: false }),
@@ -143,7 +155,8 @@ impl Space {
     }
 }
 
-/// Whether the store may grow by so much. Another member's shortage counts until that member takes its alarm back.
+/// Returns whether the store may grow by `bytes`. Another member's shortage alarm forbids growth until that member
+/// clears the alarm.
 fn may_grow(member: &Backend, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();
@@ -152,7 +165,8 @@ fn may_grow(member: &Backend, bytes: u64) -> bool {
     !is_short && quota.fits(live_bytes, bytes)
 }
 
-/// Raises the alarm, as operators expect of every refusal for want of space. Returns the refusal.
+/// Raises the space alarm, as operators expect whenever a write is refused for lack of space. Returns the error for
+/// that write.
 async fn raise_alarm(member: &Backend) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
@@ -162,8 +176,9 @@ async fn raise_alarm(member: &Backend) -> Error {
             error = Error::NoSpace.to_string(),
             "message exceeded backend quota; raising alarm"
         );
+
         let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm };
-        // The refusal stands whether or not the alarm could be raised; the next one tries again.
+        // The write is refused even if the alarm cannot be raised. The next refused write tries again.
         let _ = member.propose(Some(cluster_caller()), Operation::Alarm(request)).await;
     }
     Error::NoSpace

@@ -1,7 +1,7 @@
-//! Authorization of the v2 API. A request names its user by Basic auth, or else by its certificate.
+//! Authorizes requests of the v2 API. A request identifies its user by Basic auth or, without that, by its certificate.
 //!
-//! Invariants: while v2 auth is on, its roles decide, as in etcd; while it is off but v3 auth is on, only v3's root may do anything;
-//! nothing counts as allowed that could not be looked up.
+//! While v2 auth is on, the v2 roles decide, as in etcd. While v2 auth is off and v3 auth is on, only v3 users with the
+//! role root have access. A user or role that cannot be looked up grants no permission.
 
 use super::authorized::{V2_USER_PREFIX, Who};
 use super::{Authorized, Gate, Origin, Request, Stopping};
@@ -16,25 +16,30 @@ use http::{Method, StatusCode};
 use quorate_store::auth::Act;
 use std::sync::Arc;
 
-/// A request of the v2 API that is not authorized yet. It holds a password, so it is never printed.
+/// A v2 request that is not authorized yet. It holds a password, so it must never be printed.
 pub(crate) struct V2Request {
     request: Arc<Request>,
     authorization: Said,
     writes: bool,
 }
 
-/// The `Authorization` header.
+/// The parsed `Authorization` header.
 enum Said {
+    /// The header is missing or empty.
     Nothing,
+    /// The header is not valid Basic auth.
     Nonsense,
+    /// The header holds Basic auth credentials.
     Basic { name: String, password: String },
 }
 
+/// Parses the value of a Basic auth header into the user name and the password.
 fn basic(header: &[u8]) -> Option<(String, String)> {
     let (scheme, encoded) = header.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
     }
+
     let text = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
     let (name, password) = text.split_once(':')?;
     Some((name.to_owned(), password.to_owned()))
@@ -57,31 +62,32 @@ impl V2Request {
         &self.request
     }
 
-    /// The clock of times to live, ns since 1970.
+    /// Returns the time of the clock by which v2 keys expire, in nanoseconds since 1970.
     pub(crate) fn now_ns(&self) -> i64 {
         now_ns(&self.request.gate.backend)
     }
 
-    /// A value that changes whenever rights to the v2 tree do.
+    /// Returns a value that changes whenever permissions for the v2 tree change.
     pub(crate) fn rights_mark(&self) -> (u64, u64) {
         self.request.gate.backend.reader().v2_rights_mark()
     }
 
-    /// Counts the outcome of a request about keys.
+    /// Counts a request for v2 keys in the metrics, as a success or a failure.
     pub(crate) fn finish(&self, status: StatusCode) {
         self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
     }
 
-    /// Authorizes a page that v2's rules leave to everybody.
+    /// Authorizes a page that is public under the rules of v2 auth.
     pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
-        // Asked in this order, so that pages count as no reads of the tree while v3's auth is off.
+        // Check v3 auth first. Checking v2 auth reads the v2 tree, and a page should not count as such a read while v3
+        // auth is off.
         if !self.has_v3_auth() || self.accounts().enabled() {
             return Some(self.as_caller(Who::Nobody));
         }
         self.authorize_by_v3().await
     }
 
-    /// Authorizes looking at users and roles, and changing them and members.
+    /// Authorizes a request that needs the role root: reading or changing users and roles, or changing members.
     pub(crate) async fn authorize_root(&self) -> Option<Authorized> {
         if !self.accounts().enabled() {
             return self.authorize_by_v3().await;
@@ -90,7 +96,7 @@ impl V2Request {
         Some(self.as_caller(Who::V2User(user.name.into())))
     }
 
-    /// As [`Self::authorize_root`] for changes; whoever only reads may look.
+    /// Authorizes a write with [`Self::authorize_root`], and a read with [`Self::authorize_page`].
     pub(crate) async fn authorize_change(&self) -> Option<Authorized> {
         if self.writes { self.authorize_root().await } else { self.authorize_page().await }
     }
@@ -101,7 +107,8 @@ impl V2Request {
         if !accounts.enabled() {
             return self.authorize_by_v3().await;
         }
-        // In a box, as below: who has no users does not pay for the room that a log-in takes.
+
+        // Boxing the password check keeps this future small in clusters that have no users.
         match Box::pin(self.user()).await {
             Some(user) => {
                 let is_allowed = user_may_use(accounts, &user, key, self.writes, recursive);
@@ -114,7 +121,7 @@ impl V2Request {
         }
     }
 
-    /// The rule while v2 auth is off.
+    /// Authorizes a request while v2 auth is off. If v3 auth is on, the user needs the v3 role root.
     async fn authorize_by_v3(&self) -> Option<Authorized> {
         if !self.has_v3_auth() {
             return Some(self.as_caller(Who::Nobody));
@@ -144,7 +151,7 @@ impl V2Request {
         passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true)
     }
 
-    /// The v2 user that the request proves to come from.
+    /// Returns the v2 user that the request's password or certificate authenticates.
     async fn user(&self) -> Option<User> {
         match &self.authorization {
             Said::Nonsense => {
@@ -164,7 +171,8 @@ impl V2Request {
         }
     }
 
-    /// The v3 user that the request proves to come from, as of the moment when its password was checked.
+    /// Returns the v3 user that the request's password or certificate authenticates. The identity carries the auth
+    /// revision at which the password was checked.
     async fn v3_user(&self) -> Option<Identity> {
         let view = self.request.gate.backend.reader().auth();
         let name = match &self.authorization {
@@ -180,25 +188,28 @@ impl V2Request {
     }
 }
 
+/// Returns whether any role of the user permits the access to `key`.
 fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, recursive: bool) -> bool {
     let mut roles = user.roles.iter().flatten();
     roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
 }
 
-/// As in etcd a guest who may use a directory's own path may use what is below it.
+/// Returns whether the guest role permits the access to `key`. As in etcd, a guest with access to a directory's own
+/// path also has recursive access to the keys below it.
 fn guest_may_use(accounts: Lookup<'_>, key: &[u8], writes: bool) -> bool {
     accounts.role(GUEST).is_ok_and(|role| role.allows(key, writes, false))
 }
 
 impl Authorized {
-    /// Whether a watcher of the v2 tree may go on, by the users and roles of now. As with watchers of the v3 API another password
-    /// does not end it; a user that is gone or lost its right does.
+    /// Returns whether the current users and roles still permit a watcher of the v2 tree. As in the v3 API, a watcher
+    /// survives a change of the password, and ends if its user is deleted or loses the permission.
     pub(crate) fn may_go_on_watching(&self, key: &[u8], recursive: bool) -> bool {
         let accounts = Lookup(self.member());
         if !accounts.enabled() {
             let is_root = || matches!(self.who, Who::User(_)) && self.check_user(Act::AuthChange).is_ok();
             return !self.reader().auth_enabled() || is_root();
         }
+
         match &self.who {
             Who::Unasked | Who::Nobody => guest_may_use(accounts, key, false),
             Who::V2User(name) => {

@@ -1,7 +1,8 @@
-//! The admission of a write to the log: its cost, its turn and its room.
+//! Admission control for writes: a write is measured, queued and given room below the quota before it is proposed.
 //!
-//! A write whose cost depends on the data is measured, waits in a fair queue for that much work, and carries it into the log as its
-//! allowance. So the work that waits for the apply loop is bounded, however many such writes clients send.
+//! If the cost of a write depends on the stored data, the member measures it first. The write then waits in a fair
+//! queue for a permit for that much work, and carries the amount into the log as its allowance. This bounds the work
+//! that waits for the apply loop, however many such writes clients send.
 
 use super::Authorized;
 use super::fair_queue::Permit;
@@ -26,13 +27,15 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring takes a small part of the time of the work that it counts.
+/// Measuring a write is this many times faster than applying it.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
-    /// Replicates an operation in the caller's name. The apply loop authorizes it again, in the order of the log.
+    /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
+    /// again, in log order.
     ///
-    /// This and [`Self::send`] are no `async fn`: each would keep a copy of the operation in the future of every put.
+    /// This method and [`Self::send`] are not `async fn`, because each would then keep a copy of the operation in the
+    /// future of every put.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
         if cost::needs_allowance(&operation) {
             Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
@@ -41,6 +44,8 @@ impl Authorized {
         }
     }
 
+    /// Proposes a write with an allowance. If the write has outgrown the allowance when it is applied, it is measured
+    /// and proposed again, up to `ATTEMPTS_MAX` attempts in all.
     async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
         for attempt in 0..ATTEMPTS_MAX {
             let admitted = timeout(self.member().call_timeout(), self.await_turn(&operation, attempt)).await;
@@ -48,6 +53,7 @@ impl Authorized {
 
             let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
             let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
+            // Release the permit, unless the command timed out and may still be applied.
             if !matches!(outcome, Err(CallError::TimedOut)) {
                 work.permit = None;
             }
@@ -58,7 +64,9 @@ impl Authorized {
         Err(Error::OverAllowance.into())
     }
 
+    /// Measures a write and waits in the fair queue. Returns the write's allowance and the permit for that much work.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
+        // Measure a small write on this thread. A write beyond `SHORT_WORK_MAX` is measured again on another thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -73,17 +81,20 @@ impl Authorized {
         };
 
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // Light writes have a line of their own, since one connection may be a proxy with many clients.
+        // The light writes of a connection queue separately from its heavy ones, because the connection may be a proxy
+        // with many clients.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
 
-    /// The cost of a write, as far as the caller may know it.
+    /// Estimates the cost of a write, or returns `None` if its work exceeds `work_max`. A value that the user may not
+    /// read counts with the largest possible size, so the estimate does not reveal its real size.
     pub(crate) fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
         let largest = self.gate().message_bytes_max() as u64;
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
+    /// Reserves room below the quota, waiting for it if necessary, and proposes the operation.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
         let (member, space) = (self.member(), &self.gate().space);
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
@@ -96,6 +107,7 @@ impl Authorized {
         }
     }
 
+    /// Proposes the operation, and keeps `room` reserved until the command has an outcome.
     fn send_within<'a>(
         &'a self,
         mut room: Reserved<'a>,
@@ -119,7 +131,8 @@ impl Authorized {
     }
 }
 
-/// The permit of a command without an outcome yet. The command may still be applied after its caller has given up.
+/// Holds the work permit of a command that has no outcome yet. The command may still be applied after a timeout or a
+/// cancellation. So dropping this guard releases the permit only after a later command has passed through the log.
 struct WorkUnderWay<'a> {
     member: &'a Backend,
     permit: Option<Permit>,
@@ -130,7 +143,7 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // If the probe fails, other writes fail, too.
+            // If the probe fails, other writes fail too, so the permit is released in any case.
             let _ = member.probe_log().await;
             drop(permit);
         });

@@ -1,4 +1,4 @@
-//! What a caller may want to do, as far as permissions tell it apart.
+//! The acts that a caller can request, distinguished as far as permissions require.
 
 use crate::v2;
 use bytes::Bytes;
@@ -8,83 +8,87 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::CommandBatch;
 use quorate_proto::quoratepb::command::Operation;
 
-/// Something to be authorised, with the request's own fields as the client sent them (unchecked, unchanged).
+/// An act to authorize. It borrows the fields of the request as the client sent them, so they may be invalid.
 #[derive(Clone, Copy, Debug)]
 pub enum Act<'a> {
-    /// Range and RangeStream.
+    /// A Range or RangeStream request.
     Range(&'a RangeRequest),
-    /// Put.
+    /// A Put request.
     Put(&'a PutRequest),
-    /// DeleteRange.
+    /// A DeleteRange request.
     DeleteRange(&'a DeleteRangeRequest),
-    /// Txn, with everything in it.
+    /// A Txn request, including its nested transactions.
     Txn(&'a TxnRequest),
-    /// One watcher, as its create request names the keys; with or without previous values.
+    /// The creation of one watcher. The permission is the same with and without previous values.
     Watch {
-        /// The first key; empty: the smallest one.
+        /// The first key. An empty key stands for the smallest possible key.
         key: &'a [u8],
-        /// Empty: the key alone; a single zero byte: all keys from `key` on.
+        /// The end of the range. It is empty for a single key, and one zero byte for all keys from `key` on.
         range_end: &'a [u8],
     },
-    /// Compact.
+    /// A Compact request.
     Compact,
-    /// LeaseGrant.
+    /// A LeaseGrant request.
     LeaseGrant,
-    /// LeaseRevoke of this lease.
+    /// A LeaseRevoke request for the lease with this id.
     LeaseRevoke(i64),
-    /// One LeaseKeepAlive of this lease.
+    /// One LeaseKeepAlive message for the lease with this id.
     LeaseRenew(i64),
-    /// LeaseTimeToLive.
+    /// A LeaseTimeToLive request.
     LeaseTimeToLive {
-        /// The lease.
+        /// The id of the lease.
         id: i64,
-        /// Whether its keys are asked for.
+        /// Whether the client asks for the lease's keys.
         keys: bool,
     },
-    /// LeaseLeases.
+    /// A LeaseLeases request.
     LeaseLeases,
-    /// Lock and Campaign: a key of one's own below the name, and waiting for those before it.
+    /// A Lock or Campaign request. It creates the client's key below the name, and waits until all older keys there are
+    /// deleted.
     Contend {
         /// The name of the lock or election.
         name: &'a [u8],
-        /// The lease that the key hangs on; 0: a new one.
+        /// The lease to attach the key to, or 0 to grant a new lease.
         lease: i64,
     },
-    /// Unlock of this key.
+    /// An Unlock request for this key.
     Unlock(&'a [u8]),
-    /// Proclaim.
+    /// A Proclaim request.
     Proclaim {
-        /// The leader's key.
+        /// The key of the election's leader.
         key: &'a [u8],
-        /// The lease that it hangs on.
+        /// The lease that the key is attached to.
         lease: i64,
     },
-    /// Resign from this key.
+    /// A Resign request for this leader key.
     Resign(&'a [u8]),
-    /// Leader and Observe of the election with this name.
+    /// A Leader or Observe request for the election with this name.
     Observe(&'a [u8]),
-    /// Alarm, by its request's action.
+    /// An Alarm request with this `AlarmAction`.
     Alarm(i32),
-    /// Any change of users and roles, enabling and disabling.
+    /// Any change of users or roles, and enabling or disabling auth.
     AuthChange,
-    /// UserGet of this user.
+    /// A UserGet request for this user.
     UserGet(&'a str),
-    /// RoleGet of this role.
+    /// A RoleGet request for this role.
     RoleGet(&'a str),
-    /// A call whose method alone decides. A method whose request matters has an act of its own above, and is denied here.
+    /// A call whose permission depends only on its method. A method whose permission depends on the request has its own
+    /// variant, and is denied if it is passed as this one.
     Call(Method),
-    /// What members do among themselves and no client can ask for.
+    /// A command that the apply loop always allows: members propose it on their own, or have authorized it before
+    /// proposing it.
     Members,
     /// An operation that this release does not know.
     Unknown,
 }
 
 impl<'a> Act<'a> {
-    /// What a command of the log is.
+    /// Returns the act that a command in the log performs.
     pub fn of(operation: Option<&'a Operation>) -> Self {
         let Some(operation) = operation else {
             return Self::Unknown;
         };
+
         match operation {
             Operation::Put(request) => Self::Put(request),
             Operation::DeleteRange(request) => Self::DeleteRange(request),
@@ -94,8 +98,8 @@ impl<'a> Act<'a> {
             Operation::LeaseRevoke(request) => Self::LeaseRevoke(request.id),
             Operation::LeaseRenew(request) => Self::LeaseRenew(request.id),
             Operation::Alarm(request) => Self::Alarm(request.action),
-            // A change of members, or of the version, is judged by its method where the call comes in, as in etcd.
-            // So is a change of the v2 tree, by v2's users or v3's root.
+            // As in etcd, the member that receives a call authorizes a change of the members or of the version, by its
+            // method. That member also authorizes a change of the v2 tree, against the v2 users or the v3 role root.
             Operation::LeaseExpire(_)
             | Operation::MemberPublish(_)
             | Operation::ClusterVersionSet(_)
@@ -127,7 +131,8 @@ impl<'a> Act<'a> {
         }
     }
 
-    /// Whether an entry of the log, a batch of commands, changes who may do what: users and roles of v3 or v2, or that they count.
+    /// Returns whether a log entry (an encoded batch of commands) changes permissions: it changes users or roles of v3
+    /// or v2, or turns auth on or off.
     pub fn changes_rights(batch: Bytes) -> bool {
         let Ok(batch) = CommandBatch::decode(batch) else { return false };
         batch.commands.iter().any(|command| match &command.operation {
@@ -136,7 +141,7 @@ impl<'a> Act<'a> {
         })
     }
 
-    /// Whether the keys of leases have a say.
+    /// Returns whether the authorization of this act may depend on the keys that are attached to leases.
     pub(crate) fn names_lease(&self) -> bool {
         match self {
             Self::Put(request) => request.lease != 0,

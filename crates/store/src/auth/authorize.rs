@@ -1,7 +1,7 @@
-//! Who may do what: the one function that every way to the data asks.
+//! The authorization function, which guards every access to the data.
 //!
-//! Invariant: an act is let through only when everything that it reads and writes is permitted, whatever it is nested
-//! in; what is not recognised is denied.
+//! An act is allowed only if the user may read every key that it reads and write every key that it writes, including
+//! the keys of nested transactions. An unknown act is denied.
 
 use super::act::Act;
 use super::user::User;
@@ -19,27 +19,30 @@ use quorate_proto::method::Access;
 use quorate_proto::quoratepb::Caller;
 use std::collections::BTreeSet;
 
-/// The caller of what the cluster does of its own accord. Never made of anything that a client sent.
+/// Returns the caller for commands that the cluster proposes itself. It passes every check, so it is never derived from
+/// a client's input.
 pub fn cluster_caller() -> Caller {
     Caller { cluster: true, ..Caller::default() }
 }
 
-/// A caller who proved a name, but it is not known yet whether it counts. A name that is empty is nobody's, as any other that
-/// no user has.
+/// Returns the caller if it has authenticated, without checking that its user exists. An empty name is treated like any
+/// other name that has no user.
 fn named(caller: Option<&Caller>) -> Result<&Caller, AuthError> {
     caller.filter(|caller| caller.auth_revision != 0).ok_or(AuthError::UserEmpty)
 }
 
 impl AuthView {
-    /// Whether the caller may do it, as of this view.
+    /// Checks that the caller may perform the act, according to this view.
     ///
-    /// `None` is somebody without credentials, and may do next to nothing while auth is on. A caller stands for its user
-    /// as of an auth revision: it is turned away as old only when that very user was made anew, or got another password
-    /// or other grants since; changes of other users do not matter to it.
+    /// `None` is a client without credentials, which may do almost nothing while auth is on. A caller carries the auth
+    /// revision at which its credentials were valid. It is refused as outdated if its own user has since been deleted,
+    /// recreated, or given another password or other permissions, or if auth was disabled in between. Changes of other
+    /// users do not affect it.
     pub fn authorize(&self, caller: Option<&Caller>, act: Act<'_>, leases: &Leases) -> Result<(), AuthError> {
         if !self.enabled || caller.is_some_and(|caller| caller.cluster) {
             return Ok(());
         }
+
         let permitted = match act {
             Act::Members => true,
             Act::Unknown => false,
@@ -84,17 +87,19 @@ impl AuthView {
                 user.is_root() || user.may(act, leases)
             }
         };
+
         if permitted { Ok(()) } else { Err(AuthError::PermissionDenied) }
     }
 
-    /// Who the caller is; errors as for whoever asks for more than keys.
+    /// Returns the caller's user for an administrative act. A missing user gives the error `UserNotFound`.
     fn administrator(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
         let caller = named(caller)?;
         let user = self.user(&caller.user).ok_or(AuthError::UserNotFound)?;
         same_identity(user, caller)
     }
 
-    /// Who the caller is. A user that is gone took its tokens with it.
+    /// Returns the caller's user. If the user does not exist, credentials from an older auth revision are refused as
+    /// outdated, because deleting a user invalidates its tokens.
     fn user_of(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
         let caller = named(caller)?;
         match self.user(&caller.user) {
@@ -104,7 +109,8 @@ impl AuthView {
         }
     }
 
-    /// Whether the caller proved a name that still stands for it, be it a user's or not.
+    /// Returns true if the caller has authenticated and its credentials are not outdated, and an error otherwise. The
+    /// name does not have to belong to a user.
     fn is_named(&self, caller: Option<&Caller>) -> Result<bool, AuthError> {
         match self.user_of(caller) {
             Ok(_) | Err(AuthError::PermissionDenied) => Ok(true),
@@ -112,7 +118,7 @@ impl AuthView {
         }
     }
 
-    /// Who the caller is, if it knows its grants as they are.
+    /// Returns the caller's user, unless the user's permissions have changed since the caller's auth revision.
     fn holder(&self, caller: Option<&Caller>) -> Result<&User, AuthError> {
         let user = self.user_of(caller)?;
         if named(caller)?.auth_revision < user.grants_revision() {
@@ -121,7 +127,8 @@ impl AuthView {
         Ok(user)
     }
 
-    /// Whether all keys that hang on leases are permitted. Without any, it is nobody's.
+    /// Returns whether the user's ranges that `spans` selects cover all keys attached to the given leases. A lease
+    /// without keys needs no permission.
     fn attached<'a>(
         &self,
         caller: Option<&Caller>,
@@ -137,17 +144,19 @@ impl AuthView {
     }
 }
 
+/// Returns the user, unless the caller's credentials are older than the creation of the user, its last change of
+/// password, or the last time that auth was disabled.
 fn same_identity<'a>(user: &'a User, caller: &Caller) -> Result<&'a User, AuthError> {
     if caller.auth_revision < user.identity_revision() { Err(AuthError::AuthOldRevision) } else { Ok(user) }
 }
 
-/// The keys of a lease, if it exists.
+/// Yields the set of keys that are attached to a lease, or nothing if the lease does not exist.
 fn keys_of(leases: &Leases, id: i64) -> impl Iterator<Item = &BTreeSet<Bytes>> {
     leases.get(id).map(|lease| &lease.keys).into_iter()
 }
 
 impl User {
-    /// Whether its roles permit what touches keys; the role root is not asked here.
+    /// Returns whether the user's key permissions allow the act. The role root is not considered here.
     fn may(&self, act: Act<'_>, leases: &Leases) -> bool {
         match act {
             Act::Range(request) => self.reads(&request.key, &request.range_end),
@@ -181,7 +190,8 @@ impl User {
         self.write.covers(key, range_end)
     }
 
-    /// A lease takes all its keys with it, so whoever attaches a key to it must be allowed to write them all.
+    /// Returns whether the user may attach a key to a lease. The end of a lease deletes all its keys, so the user must
+    /// be allowed to write all of them.
     fn attaches(&self, lease: i64, leases: &Leases) -> bool {
         leases.get(lease).is_none_or(|lease| self.write.covers_all(&lease.keys))
     }
@@ -197,14 +207,16 @@ impl User {
             && (!request.prev_kv || self.reads(&request.key, &request.range_end))
     }
 
-    /// Every comparison is a read, and both branches count, whichever is taken. Nesting is walked by a list, so that no
-    /// depth is too deep for the stack.
+    /// Returns whether the user may run a transaction. Every comparison counts as a read, and both branches must be
+    /// permitted. Nested transactions are visited with a work list instead of recursion, so deep nesting cannot
+    /// overflow the stack.
     fn transacts(&self, request: &TxnRequest, leases: &Leases) -> bool {
         let mut left = vec![request];
         while let Some(request) = left.pop() {
             if !request.compare.iter().all(|compare| self.reads(&compare.key, &compare.range_end)) {
                 return false;
             }
+
             for operation in request.success.iter().chain(&request.failure) {
                 let permitted = match &operation.request {
                     Some(Request::RequestRange(range)) => self.reads(&range.key, &range.range_end),

@@ -1,7 +1,8 @@
-//! Users, roles and permissions: the replicated facts, and the one place that says who may do what.
+//! The replicated users, roles and permissions, and the authorization of requests against them.
 //!
-//! Owns the auth state, its changes, and [`AuthView::authorize`]. Does not own tokens, password checks or certificates:
-//! who a caller is was established before. Invariant: every act that is not known here is denied.
+//! [`AuthView::authorize`] decides which user may perform which act, and denies every act that it does not know.
+//! Authentication is not part of this module: the server checks tokens, passwords and certificates, and passes in the
+//! name of the user.
 
 mod act;
 mod authorize;
@@ -24,5 +25,5 @@ pub use role::Role;
 pub use user::User;
 pub use view::AuthView;
 
-/// The user and the role that may do everything.
+/// Name of the administrator user, and of the role that permits everything.
 pub const ROOT: &str = "root";

@@ -1,4 +1,4 @@
-//! The auth state at one auth revision. Immutable once it is shared; a change makes the next one.
+//! The auth state at one auth revision. A view is immutable once it is shared, and each change creates a new view.
 
 use super::role::Role;
 use super::user::User;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The auth revision of a cluster whose users and roles were never changed, as in etcd.
 const FIRST_REVISION: u64 = 1;
 
-/// Users, roles, and whether they count.
+/// The users and roles, and whether auth is enabled.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuthView {
     pub(super) enabled: bool,
@@ -33,11 +33,12 @@ impl Default for AuthView {
 }
 
 impl AuthView {
-    /// As a checkpoint recorded it; `None`: auth was never touched.
+    /// Loads the view from a checkpoint's record. Without a record, the auth state was never changed.
     pub(crate) fn load(record: Option<&AuthRecord>) -> Self {
         let Some(record) = record else {
             return Self::default();
         };
+
         let name = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let roles: BTreeMap<_, _> =
             record.roles.iter().map(|role| (name(&role.name), Arc::new(Role::load(role)))).collect();
@@ -55,7 +56,7 @@ impl AuthView {
         }
     }
 
-    /// For a checkpoint; `None` as long as auth was never touched.
+    /// Returns the record for a checkpoint, or `None` if the auth state was never changed.
     pub(crate) fn record(&self) -> Option<AuthRecord> {
         if *self == Self::default() {
             return None;
@@ -69,37 +70,38 @@ impl AuthView {
         })
     }
 
-    /// Whether auth is on.
+    /// Returns whether auth is enabled.
     pub fn enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Counts the changes of users, roles and permissions, and the disabling of auth.
+    /// Returns the auth revision. It increases with each change of users, roles or permissions, and when auth is
+    /// disabled.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// What seals the tokens of users who log in; `None`: nobody did since auth was enabled.
+    /// Returns the key that seals simple tokens, or `None` if no key has been set since auth was enabled.
     pub fn token_key(&self) -> Option<&Bytes> {
         Some(&self.token_key).filter(|key| !key.is_empty())
     }
 
-    /// A user.
+    /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(|user| &**user)
     }
 
-    /// A role.
+    /// Returns the role with this name.
     pub fn role(&self, name: &str) -> Option<&Role> {
         self.roles.get(name).map(|role| &**role)
     }
 
-    /// All users, ascending names.
+    /// Returns all users, sorted by name.
     pub fn users(&self) -> impl ExactSizeIterator<Item = (&str, &User)> {
         self.users.iter().map(|(name, user)| (name.as_str(), &**user))
     }
 
-    /// All roles, ascending names.
+    /// Returns all roles, sorted by name.
     pub fn roles(&self) -> impl ExactSizeIterator<Item = (&str, &Role)> {
         self.roles.iter().map(|(name, role)| (name.as_str(), &**role))
     }

@@ -1,4 +1,4 @@
-//! Every way in which a request can be ill-formed, and which refusal wins where there are several.
+//! Tests each way in which a request can be invalid, and which error is returned if several apply.
 
 use super::*;
 use quorate_net::grpc::failure::DUPLICATE_KEY;
@@ -34,7 +34,7 @@ fn check(txn: TxnRequest, expected: Result<(), Status>) {
     assert_eq!(check_txn(&txn, 128), expected, "{txn:?}");
 }
 
-/// What etcd 3.7.4 says to each of these.
+/// The expected results are those of etcd 3.7.4.
 #[test]
 fn keys_are_written_once() {
     let duplicate = || Err(DUPLICATE_KEY);
@@ -63,7 +63,7 @@ fn keys_are_written_once_with_everything_nested() {
     check(then(vec![nested(then(vec![nested(then(vec![put("b")]))])), put("b")]), duplicate());
 }
 
-/// Compared one by one, these deletions and puts would take minutes.
+/// Comparing these deletions and puts in pairs would take minutes.
 #[test]
 fn many_writes_are_compared_at_once() {
     let name = |kind: char, number: usize| format!("{kind}{number:05}").into_bytes();
@@ -79,6 +79,7 @@ fn many_writes_are_compared_at_once() {
         });
         nested(both(deletes.chain(puts).collect(), Vec::new()))
     };
+
     let outer = |first: usize| nested(then((first * 500..(first + 1) * 500).map(group).collect()));
     let mut request = then(vec![outer(0), outer(1)]);
     assert_eq!(check_txn(&request, 10_000), Ok(()));
@@ -95,6 +96,7 @@ fn operations_are_counted_with_everything_nested() {
     let compare = Compare { key: "k".into(), ..Default::default() };
     check(TxnRequest { compare: vec![compare.clone(); 128], ..Default::default() }, Ok(()));
     check(TxnRequest { compare: vec![compare; 129], ..Default::default() }, too_many());
+
     let with_nested = |outer: usize, inner: usize| {
         let mut operations = vec![get("a"); outer];
         operations.push(nested(then(vec![get("a"); inner])));
@@ -102,7 +104,7 @@ fn operations_are_counted_with_everything_nested() {
     };
     check(with_nested(64, 63), Ok(()));
     check(with_nested(64, 64), too_many());
-    // Side by side, each nested transaction has what the list around them left over.
+    // Sibling transactions do not share a limit: each may use all that their parent's list leaves.
     check(then(vec![nested(then(vec![get("a"); 100])); 28]), Ok(()));
 }
 
@@ -133,6 +135,7 @@ fn simple_requests_are_checked_in_etcds_order() {
     assert_eq!(put("k", "v", 1, true, true), Err(VALUE_PROVIDED));
     assert_eq!(put("k", "", 1, true, true), Err(LEASE_PROVIDED));
     assert_eq!(put("k", "", 0, true, true), Ok(()));
+
     let range = |key: &'static str, sort_order, sort_target| {
         check_range(&RangeRequest { key: key.into(), sort_order, sort_target, ..Default::default() })
     };
@@ -144,11 +147,12 @@ fn simple_requests_are_checked_in_etcds_order() {
 }
 
 #[test]
-fn reads_are_told_from_writes() {
+fn reads_are_distinguished_from_writes() {
     assert!(writes_nothing(&TxnRequest::default()));
     assert!(writes_nothing(&both(vec![get("a")], vec![nested(then(vec![get("b")]))])));
     assert!(!writes_nothing(&both(vec![get("a")], vec![nested(both(vec![], vec![put("b")]))])));
     assert!(!writes_nothing(&then(vec![delete("a", "")])));
+
     assert!(!reads_own_copy(&then(vec![get("a")])));
     assert!(!reads_own_copy(&TxnRequest::default()), "comparisons alone are read linearizably");
     let mut own_copy = get("a");
@@ -166,6 +170,6 @@ fn size_is_that_of_the_command() {
     let command = COMMAND_BYTES + 2 + encoded;
     assert_eq!(check_size(&request, encoded, command), Ok(()));
     assert_eq!(check_size(&request, encoded, command - 1), Err(REQUEST_TOO_LARGE));
-    // Fields nobody knows arrived with it; they are not part of the command.
+    // Unknown fields make the received message larger, but are not part of the command.
     assert_eq!(check_size(&request, encoded + 5_000, command), Ok(()));
 }

@@ -1,4 +1,5 @@
-//! An answer's bytes are those of the generated code however it is sent, and a broken one never looks whole.
+//! Tests that a reply has the same bytes as the generated protobuf code writes, however it is sent, and that a failed
+//! reply never looks complete.
 
 use super::*;
 use prost::Message;
@@ -7,7 +8,7 @@ use quorate_net::load::Loads;
 use quorate_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use quorate_proto::mvccpb::KeyValue;
 
-/// Records held in memory; fails when it comes to one that is not there.
+/// Records in memory. Reading a `None` fails as a broken record does.
 struct InMemory {
     records: std::vec::IntoIter<Option<KeyValue>>,
     bytes: u64,
@@ -104,6 +105,7 @@ async fn a_record_that_cannot_be_read_ends_the_answer() {
     let mut records: Vec<_> = held.records.collect();
     records[700] = None;
     held.records = records.into_iter();
+
     let Reply::Stream(stream) =
         answer_records(&header(), held, Tail { more: false, count: 1_000 }, &connection()).unwrap()
     else {
@@ -138,6 +140,7 @@ async fn a_stream_of_messages_has_the_header_in_the_last() {
         let tail = Tail { more: false, count: count as i64 };
         let chunks = collect(in_messages(header(), InMemory::new(records.clone()), tail, &connection())).await.unwrap();
         assert_eq!(chunks.len(), messages, "{count} records of {value_bytes} bytes");
+
         let mut kvs = Vec::new();
         for (number, chunk) in chunks.iter().enumerate() {
             let decoded = RangeStreamResponse::decode(&chunk.bytes[FRAME_HEAD_BYTES..]).unwrap();
