@@ -1,11 +1,17 @@
-//! The apply loop: committed entries go into the store one after the other, and all other work with it has its place among them.
+//! The apply loop: applies committed entries to the store in order, and schedules all other work on the store between
+//! them.
 //!
-//! Owns the store, and what waits when an entry needs a record that is broken here, or when the store is not to be trusted. Inputs
-//! in, effects out: a thread of the server drives it, a turn of the simulator drives the same code. Not here: snapshots on their way,
-//! the writing of checkpoints, the asking of other members (`node`).
+//! [`Applier`] owns the store. It takes a [`Task`], answers with a [`Step`] for its driver, and reports results as
+//! [`News`]. The driver is the apply thread in a server, and a simulated turn in the simulator. The driver transfers
+//! snapshots and writes checkpoints, and the node asks other members for repairs.
 //!
-//! Invariants: tasks keep their order, but for those that an entry may wait for. While an entry is applied in part, nothing of the
-//! store is made durable, sent or applied but the rest of that entry. A store in quarantine is never made durable, sent or applied to.
+//! Tasks run in the order in which they arrive, unless the store is damaged:
+//!
+//! - The loop *stalls* when an entry needs a broken record and is only partly applied. Until the record is repaired,
+//!   the store is not checkpointed or sent, and no other entry is applied. Only tasks that deal with the damage, and
+//!   [`Task::AtOnce`], overtake the waiting entry.
+//! - The store goes into *quarantine* when it cannot be trusted. It is never checkpointed, sent or applied to again.
+//!   Committed entries wait in memory for the store that replaces it.
 
 #[cfg(test)]
 mod tests;
@@ -21,41 +27,42 @@ use quorate_store::store::Store;
 use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
-/// Tasks that may wait for a record; beyond it the store is given up. The log in memory shares their entries.
+/// Maximum number of tasks that may wait for a broken record. Beyond it, the store goes into quarantine. Waiting tasks
+/// cost little, because they share their entries with the log in memory.
 const POSTPONED_MAX: usize = 100_000;
 
-/// Something to be done with the store. `W`: work that is the driver's own.
+/// A unit of work on the store. `W` is the type of the work that the driver defines itself.
 #[derive(Debug)]
 pub enum Task<W> {
     /// Apply committed entries, in order.
     Entries(Vec<CommittedEntry>),
-    /// Make a snapshot to send.
+    /// Build a snapshot for another member.
     BuildSnapshot,
-    /// Become the snapshot that arrived.
+    /// Replace the store with the snapshot that has arrived.
     Install(SnapshotPoint),
-    /// A reader found a broken record, for this reason, and it can't be repaired alone.
+    /// A reader found damage that cannot be repaired record by record. The string describes the damage.
     FoundBroken(String),
-    /// Nobody has another store to give, should this one wait for it.
+    /// No other member can supply a replacement store. This matters only if the store is in quarantine.
     GiveUpRepair,
-    /// Another member sent records that are broken here.
+    /// Another member sent its copies of records that are broken here.
     RepairRecords {
-        /// The member.
+        /// Id of the sender.
         from: u64,
-        /// What it has.
+        /// The sender's copies of the records.
         reply: RecordsReply,
     },
-    /// What was found broken is whole, or of no use to anybody.
+    /// All records that were found broken are readable again, or are not needed.
     RecordsRepaired,
     /// No other member has the records that are broken here.
     RecordsLost,
-    /// Work with the store as it is behind everything that came before. It is dropped while the store is in quarantine.
+    /// Driver work that runs after all earlier tasks. It is dropped while the store is in quarantine.
     InTurn(W),
-    /// Work that waits for no entry.
+    /// Driver work that runs at once, even while the loop is stalled or the store is in quarantine.
     AtOnce(W),
 }
 
 impl<W> Task<W> {
-    /// Whether it may be done while an entry is applied in part.
+    /// Returns whether this task may run while an entry is only partly applied.
     fn can_overtake(&self) -> bool {
         match self {
             Self::FoundBroken(_)
@@ -69,49 +76,52 @@ impl<W> Task<W> {
     }
 }
 
-/// What the driver does next.
+/// The action that the driver must take for a task.
 #[derive(Debug)]
 pub enum Step<W> {
-    /// [`Applier::apply`] each [`Applier::next_entry`], tell of [`Applier::take_reached`], and [`Applier::conclude`].
+    /// Call [`Applier::apply`] for each [`Applier::next_entry`], report the index from [`Applier::take_reached`] to the
+    /// node, and call [`Applier::conclude`].
     Apply,
-    /// Build a snapshot, and tell the node.
+    /// Build a snapshot, and report it to the node.
     BuildSnapshot,
     /// Install the snapshot that arrived, and call [`Applier::installed`].
     Install(SnapshotPoint),
-    /// Its own work.
+    /// Run work that the driver defined itself.
     Own(W),
 }
 
-/// What came of a task.
+/// A result of a task that the driver must pass on, log or act on.
 #[derive(Debug)]
 pub enum News {
-    /// For the node.
+    /// An input for the node.
     Node(Box<Input>),
-    /// An entry needs a record that cannot be read: it waits until that is repaired.
+    /// An entry needs a broken record, and waits until the record is repaired. The string describes the damage.
     Stalled(String),
-    /// Another member sent records.
+    /// Records from another member were used to repair broken records.
     RecordsRepaired {
-        /// The member.
+        /// Id of the sender.
         from: u64,
-        /// Records that were repaired.
+        /// Number of records that were repaired.
         records: u64,
-        /// Their bytes.
+        /// Total size of the repaired records, in bytes.
         bytes: u64,
-        /// Records that are still broken.
+        /// Number of records that are still broken.
         left: usize,
     },
-    /// The store applies nothing more, for this reason: it waits for another one.
+    /// The store went into quarantine for the given reason. It applies nothing more and waits to be replaced.
     Quarantined(String),
-    /// The same reason, at the only member: it goes on, since nobody could give it another store.
+    /// The store is damaged for the given reason, but stays in use, because the cluster has no other member that could
+    /// replace it.
     BrokenAlone(String),
-    /// The store was replaced by another member's, which had applied this index.
+    /// The quarantined store was replaced with another member's store, which has applied the log up to this index.
     Replaced(u64),
-    /// This member's data differs from the majority's (0: there is no majority).
+    /// The data of the member with this id differs from the majority's. The id is 0 if there is no majority.
     Differs(u64),
-    /// The store is in quarantine, and nobody has another one. To serve it all the same is not the process's decision.
+    /// The store is in quarantine, and no other member can replace it. Only an operator may decide to serve its data
+    /// anyway.
     NobodyToRepair,
-    /// While the store waited to be replaced, more entries came than may wait in memory: the process must restart and read them
-    /// from its log.
+    /// More entries arrived during the quarantine than may wait in memory. The process must restart and read them from
+    /// its write-ahead log.
     TooMuchHeld,
 }
 
@@ -132,27 +142,29 @@ pub(crate) fn apply_to(
     }
 }
 
-/// The loop's state.
+/// The state of the apply loop.
 pub struct Applier<W> {
-    /// The store. Its driver leaves it as it is unless [`Self::is_at_rest`], but for what a [`Step`] asks for.
+    /// The store. Unless [`Self::is_at_rest`] is true, the driver may change it only as a [`Step`] requests.
     pub store: Store,
     own_id: u64,
-    /// Entries that were handed in and are not applied.
+    /// Committed entries that are not applied yet.
     entries: VecDeque<CommittedEntry>,
-    /// The last index that is done with, if the node was not told.
+    /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// Why no more entries are applied, until [`Self::conclude`] draws the consequence.
+    /// A problem that stops further entries from being applied. [`Self::conclude`] turns it into a stall or a
+    /// quarantine.
     doubt: Option<String>,
-    /// Whether the first entry waits for a record.
+    /// Whether the first of `entries` waits for a broken record.
     is_stalled: bool,
+    /// Tasks that wait for the stall to end.
     postponed: VecDeque<Task<W>>,
-    /// What the next store has to apply. `None`: this one is trusted.
+    /// Entries for the replacement store. This is `Some` exactly while the store is in quarantine.
     held: Option<WaitingEntries>,
     news: Vec<News>,
 }
 
 impl<W> Applier<W> {
-    /// The loop of the member with this id.
+    /// Creates the apply loop of the member `own_id`.
     pub fn new(store: Store, own_id: u64) -> Self {
         Self {
             store,
@@ -167,35 +179,38 @@ impl<W> Applier<W> {
         }
     }
 
-    /// Whether the store waits for another one to take its place.
+    /// Returns whether the store is in quarantine and waits to be replaced.
     pub fn is_quarantined(&self) -> bool {
         self.held.is_some()
     }
 
-    /// Whether an entry waits for a record.
+    /// Returns whether an entry waits for a broken record.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
-    /// Whether the store may be compacted, and made durable.
+    /// Returns whether the store may be compacted and checkpointed: it is trusted, and no entry is partly applied.
     pub fn is_at_rest(&self) -> bool {
         !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
     }
 
-    /// Whether another member could have a store to give.
+    /// Returns whether the cluster has other members, which could supply records or a replacement store.
     pub fn has_others(&self) -> bool {
         self.store.reader().members().len() > 1
     }
 
-    /// What there is to tell, in order.
+    /// Takes the news that has accumulated, oldest first.
     pub fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }
 
-    /// To be called before anything is applied. The alarm over this member may stand in the store since its last life. That store came
-    /// from another member then, since one in quarantine is never made durable: it is whole, and the alarm goes.
+    /// Reports the initial state of the store. The driver must call this before it applies any entry.
+    ///
+    /// The store may contain a corruption alarm for this member from before the restart. Such a store came from another
+    /// member, because a quarantined store is never checkpointed. So the store is intact, and the node clears the
+    /// alarm.
     pub fn begin(&mut self) {
-        self.tell_own_alarm();
+        self.report_own_alarm();
         let reader = self.store.reader();
         if reader.is_quarantined() {
             self.quarantine(reader.corrupt_reason().unwrap_or_default());
@@ -206,12 +221,13 @@ impl<W> Applier<W> {
         }
     }
 
-    /// A task that was put off and whose turn has come. To be asked for before new ones are taken.
+    /// Returns the next postponed task, unless the loop is stalled. The driver must run these tasks before it takes new
+    /// ones.
     pub fn next_postponed(&mut self) -> Option<Task<W>> {
         if self.is_stalled { None } else { self.postponed.pop_front() }
     }
 
-    /// Takes a task; answers what the driver is to do for it now.
+    /// Accepts a task. Returns the step that the driver must take for it, if any.
     pub fn admit(&mut self, task: Task<W>) -> Option<Step<W>> {
         if self.is_stalled && !task.can_overtake() {
             self.postponed.push_back(task);
@@ -220,12 +236,13 @@ impl<W> Applier<W> {
             }
             return None;
         }
+
         let is_trusted = !self.is_quarantined();
         match task {
             Task::Entries(entries) => return self.take_entries(entries),
             Task::BuildSnapshot if is_trusted => return Some(Step::BuildSnapshot),
-            // The node asks again when there is another store.
-            Task::BuildSnapshot => self.tell(Input::SnapshotBuilt(None)),
+            // The node asks again after the store is replaced.
+            Task::BuildSnapshot => self.notify_node(Input::SnapshotBuilt(None)),
             Task::Install(point) => return Some(Step::Install(point)),
             Task::FoundBroken(reason) => self.found_broken(reason),
             Task::GiveUpRepair if is_trusted => {}
@@ -246,7 +263,8 @@ impl<W> Applier<W> {
             self.hold(entries);
             return None;
         }
-        // A store that was installed may hold more than was handed out until then.
+
+        // An installed snapshot may already contain some of these entries.
         let applied = self.store.reader().applied_index();
         self.entries.extend(entries.into_iter().filter(|entry| entry.index > applied));
         if self.entries.is_empty() {
@@ -255,13 +273,13 @@ impl<W> Applier<W> {
         Some(Step::Apply)
     }
 
-    /// The entry that is to be applied next, unless something was found wrong.
+    /// Returns the next entry to apply, or `None` if no entry is left or a problem has stopped the loop.
     pub fn next_entry(&self) -> Option<CommittedEntry> {
         if self.is_at_rest() { self.entries.front().cloned() } else { None }
     }
 
-    /// Applies the next entry, as [`Self::next_entry`] gave it. `None`: that cannot be done now. `is_awaited`: whether somebody here
-    /// waits for what becomes of a command.
+    /// Applies the entry that [`Self::next_entry`] returned. Returns `None` if the entry hit damage that another member
+    /// may be able to repair. `is_awaited` says whether a caller on this member waits for the result of a command id.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -272,7 +290,7 @@ impl<W> Applier<W> {
             Ok(outcome) => {
                 self.entries.pop_front();
                 self.reached = Some(index);
-                self.heed(&outcome);
+                self.report_outcome(&outcome);
                 Ok(Some(outcome))
             }
             Err(error @ DiskError::Corrupt { .. }) if self.has_others() => {
@@ -284,37 +302,40 @@ impl<W> Applier<W> {
         }
     }
 
-    /// What an entry says of the members' data.
-    fn heed(&mut self, outcome: &Outcome) {
+    /// Passes on the parts of an entry's outcome that concern the node, and stops the loop if this member's digest
+    /// differs from the majority's.
+    fn report_outcome(&mut self, outcome: &Outcome) {
         if let Some((index, digest)) = outcome.digest_asked {
-            self.tell(Input::DigestAsked { index, digest });
+            self.notify_node(Input::DigestAsked { index, digest });
         }
         if let Some(level) = outcome.feature_level {
-            self.tell(Input::FeatureLevel(level));
+            self.notify_node(Input::FeatureLevel(level));
         }
         if let Some(time_ns) = outcome.v2_time_ns {
-            self.tell(Input::V2Time(time_ns));
+            self.notify_node(Input::V2Time(time_ns));
         }
         if outcome.alarms_changed {
-            self.tell_own_alarm();
+            self.report_own_alarm();
         }
+
         self.news.extend(outcome.differing.iter().map(|member| News::Differs(*member)));
         if outcome.differing.contains(&self.own_id) && self.has_others() {
             self.doubt = Some("its digest is not that of the majority of the members".to_owned());
         }
     }
 
-    /// The last index that is done with, once.
+    /// Takes the index of the last fully applied entry. Returns `None` if there is nothing new to report to the node.
     pub fn take_reached(&mut self) -> Option<u64> {
         self.reached.take()
     }
 
-    /// Why the entries that are left are not applied, if anything was found wrong.
+    /// Returns the problem that keeps the remaining entries from being applied, if there is one.
     pub fn doubt(&self) -> Option<&str> {
         self.doubt.as_deref()
     }
 
-    /// Draws the consequence of what was found wrong, when the callers of the entries before it were answered.
+    /// Acts on a problem that applying found: stalls the loop if an entry is partly applied, and otherwise quarantines
+    /// the store. The driver calls this after it has answered the callers of the earlier entries.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
@@ -325,7 +346,8 @@ impl<W> Applier<W> {
         }
     }
 
-    /// A reader found a record broken. A member alone goes on with the others: nobody could give it another store.
+    /// Quarantines the store after a reader found damage. The only member of a cluster keeps serving the intact records
+    /// instead, because no other member could replace its store.
     fn found_broken(&mut self, reason: String) {
         if self.is_quarantined() {
             return;
@@ -334,17 +356,19 @@ impl<W> Applier<W> {
             return self.quarantine(reason);
         }
         self.news.push(News::BrokenAlone(reason));
-        self.tell(Input::StoreBroken);
+        self.notify_node(Input::StoreBroken);
     }
 
     fn quarantine(&mut self, reason: String) {
         self.store.quarantine(&reason);
         self.news.push(News::Quarantined(reason));
         self.held = Some(WaitingEntries::default());
-        (self.is_stalled, self.doubt) = (false, None);
+        self.is_stalled = false;
+        self.doubt = None;
+
         let entries = std::mem::take(&mut self.entries);
         self.hold(entries);
-        self.tell(Input::StoreBroken);
+        self.notify_node(Input::StoreBroken);
     }
 
     fn hold(&mut self, entries: impl IntoIterator<Item = CommittedEntry>) {
@@ -354,7 +378,7 @@ impl<W> Applier<W> {
         }
     }
 
-    /// Another member sent records.
+    /// Repairs broken records with the copies that the member `from` sent.
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
         let repaired = reader.repair_records(from, reply);
@@ -364,18 +388,19 @@ impl<W> Applier<W> {
             bytes: repaired.bytes,
             left: repaired.left,
         });
-        self.tell(Input::RecordsWanted(reader.wanted()));
+        self.notify_node(Input::RecordsWanted(reader.wanted()));
         if repaired.left == 0 { self.records_repaired() } else { None }
     }
 
-    /// All that lives can be read: what waited goes on, and the broken files are replaced in the background.
+    /// Resumes a stalled entry once all live records are readable. Compaction replaces the damaged files in the
+    /// background.
     fn records_repaired(&mut self) -> Option<Step<W>> {
-        self.tell(Input::RecordsWanted(Vec::new()));
+        self.notify_node(Input::RecordsWanted(Vec::new()));
         self.store.renew();
         std::mem::take(&mut self.is_stalled).then_some(Step::Apply)
     }
 
-    /// Nobody can give the records: another store is needed.
+    /// Gives up on repairing single records and quarantines the store, so that it is replaced as a whole.
     fn lose_records(&mut self) {
         if !self.is_quarantined() {
             let reason = self.store.reader().corrupt_reason().unwrap_or_default();
@@ -383,31 +408,33 @@ impl<W> Applier<W> {
         }
     }
 
-    /// The store is that of a snapshot. What waited for another store is applied next, as after [`Step::Apply`].
+    /// Reports that the driver has replaced the store with a snapshot, and queues the entries that waited during a
+    /// quarantine. The driver then applies them as for [`Step::Apply`].
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;
         if position.feature_level > FeatureLevel::BASE {
-            self.tell(Input::FeatureLevel(position.feature_level));
+            self.notify_node(Input::FeatureLevel(position.feature_level));
         }
         if let Some(time_ns) = position.v2_time_ns {
-            self.tell(Input::V2Time(time_ns));
+            self.notify_node(Input::V2Time(time_ns));
         }
-        self.tell(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
+        self.notify_node(Input::SnapshotInstalled { point, leases: position.leases, members: position.members });
+
         if let Some(held) = self.held.take() {
             self.news.push(News::Replaced(index));
-            self.tell_own_alarm();
+            self.report_own_alarm();
             self.entries.extend(held.release(index));
         }
     }
 
-    fn tell_own_alarm(&mut self) {
+    fn report_own_alarm(&mut self) {
         let own = (self.own_id, AlarmType::Corrupt as i32);
         let stands = self.store.reader().own_alarms().iter().any(|alarm| (alarm.member_id, alarm.alarm) == own);
-        self.tell(Input::OwnAlarm { stands });
+        self.notify_node(Input::OwnAlarm { stands });
     }
 
-    fn tell(&mut self, input: Input) {
+    fn notify_node(&mut self, input: Input) {
         self.news.push(News::Node(Box::new(input)));
     }
 }

@@ -1,8 +1,15 @@
-//! The adapter over the `raft` crate: the only file (with its submodules) that names it.
+//! The adapter over the `raft` crate. Only this module and its submodules use that crate.
 //!
-//! Owns the raft state machine, the log in memory and the election jitter. Owns no queue of commands or reads, no disk
-//! and no clock. Invariants: raft's global random generator decides nothing; a message that promises something goes out
-//! only after the write that backs it; nobody campaigns between a snapshot and its durable installation.
+//! `Consensus` wraps Raft's state machine and the log in memory. The node feeds it messages, ticks and proposals, and
+//! collects the resulting work as a `Round`. Queues of commands and reads, the disk and the clock belong to the node
+//! and its driver.
+//!
+//! The adapter keeps three invariants:
+//!
+//! - Raft's global random generator decides nothing. Election jitter comes from a seed, so a run can be repeated.
+//! - A message that makes a promise (a vote or an acknowledgement) is sent only after the write that backs it is
+//!   durable.
+//! - A member that has accepted a snapshot does not campaign until the snapshot is durably installed.
 
 mod convert;
 mod election;
@@ -30,15 +37,15 @@ use rand::rngs::StdRng;
 use repeats::Repeats;
 use std::collections::VecDeque;
 
-/// Append messages on their way to one follower at the most. Each holds up to a megabyte: all together must be less than
-/// what waits for a peer (64 MiB), or a follower that catches up would lose the oldest of them again and again.
+/// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB. Together they must fit into the
+/// send queue of a peer (64 MiB), or a follower that catches up would lose the oldest messages again and again.
 const INFLIGHT_MESSAGES_MAX: usize = 40;
-/// Entries of a leader that are not committed together at the most, bytes.
+/// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// Committed entries handed to the store in one go at the most, bytes (one entry may be larger).
+/// Maximum size of the committed entries in one round, in bytes. A single entry may be larger.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 
-/// How consensus starts.
+/// The settings and the recovered state from which [`Consensus`] starts.
 pub(crate) struct ConsensusStart {
     pub(crate) id: u64,
     pub(crate) election_ticks: usize,
@@ -49,32 +56,32 @@ pub(crate) struct ConsensusStart {
     pub(crate) start: (u64, u64),
     pub(crate) entries: Vec<LogEntry>,
     pub(crate) applied: u64,
-    /// The members at `applied`.
+    /// The member table as of the entry `applied`.
     pub(crate) members: Membership,
 }
 
-/// What raft wants done, in one piece.
+/// One batch of work that Raft asks the node to do. The `raft` crate calls it a `Ready`.
 #[derive(Default)]
 pub(crate) struct Round {
-    /// Raft's number of it, for [`Consensus::persisted`].
+    /// Raft's number for this round. The node passes it to [`Consensus::persisted`].
     pub(crate) number: u64,
-    /// May go out at once.
+    /// Messages that may be sent at once.
     pub(crate) messages: Vec<RaftMessage>,
-    /// May go out after everything up to this round is durable.
+    /// Messages that may be sent only when this round and all earlier rounds are durable.
     pub(crate) messages_persisted: Vec<RaftMessage>,
-    /// The changed hard state.
+    /// The new hard state, if it changed.
     pub(crate) hard_state: Option<HardState>,
-    /// Whether it must be durable before the round counts as persisted.
+    /// Whether the round's hard state and entries need an fsync before the round counts as persisted.
     pub(crate) must_sync: bool,
     pub(crate) entries: Vec<LogEntry>,
-    /// The store must become this before anything of the round is written.
+    /// A snapshot that the store must install before anything else in this round is written.
     pub(crate) snapshot: Option<SnapshotPoint>,
     pub(crate) committed: Vec<CommittedEntry>,
-    /// Contexts of read-index rounds that ended, with their index.
+    /// The context and the confirmed index of each read-index round that has completed.
     pub(crate) reads: Vec<(Bytes, u64)>,
 }
 
-/// The messages that a node treats in its own way before raft sees them.
+/// The kinds of messages that the node handles specially before or after Raft sees them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MessageClass {
     Snapshot,
@@ -86,7 +93,7 @@ pub(crate) enum MessageClass {
     Other,
 }
 
-/// Which of them a message is.
+/// Returns the class of a message.
 pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
     match message.message_type {
         kind if kind == MessageType::MsgSnapshot as u32 => MessageClass::Snapshot,
@@ -99,7 +106,7 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
     }
 }
 
-/// An entry that changes members, as a leader would have written it. No step: it leaves a joint configuration.
+/// Builds a membership change entry as a leader would write it. Without a `step`, the entry ends a joint configuration.
 pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, context: Bytes) -> LogEntry {
     let changes = step.into_iter().collect();
     let data = convert::MembersEntry { transition: 0, changes, context }.encode_to_vec().into();
@@ -107,36 +114,36 @@ pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, con
     LogEntry { entry_type, term, index, data, context: Bytes::new() }
 }
 
-/// The command behind an entry that changes members; `None` when it does not.
+/// Returns the encoded command in a membership change entry, or `None` for any other entry.
 pub(crate) fn change_context(entry: &LogEntry) -> Option<Bytes> {
     let is_change = entry.entry_type == EntryType::EntryConfChangeV2 as u32;
     is_change.then(|| members_from_entry(entry.data.clone())).flatten().map(|(_, context)| context)
 }
 
-/// What cannot be in a cluster whose members have the files that they wrote.
+/// A contradiction between the logs of two members. It can occur only if a member's files were lost or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFault {
-    /// This member's log ends before what it acknowledged.
+    /// This member's log ends before an index that the member has acknowledged.
     TooShort { acknowledged: u64 },
-    /// This member has another entry there than the leader, and took it for committed.
+    /// This member has committed an entry at `index` that differs from the leader's entry.
     Differs { index: u64 },
-    /// The sender has more than was ever in this leader's log.
+    /// The sender acknowledged entries that this leader's log never held.
     OfSender,
 }
 
-/// One member's raft.
+/// The Raft state of one member.
 pub(crate) struct Consensus {
     raw: RawNode<MemoryLog>,
     election: Election,
     repeats: Repeats,
-    /// Counts the requests for a read index that followers sent to this member.
+    /// Number of read-index requests that followers have sent to this member.
     reads_forwarded: u64,
     id: u64,
-    /// The members behind the last entry that was handed out: changes with raft's configuration.
+    /// The member table as of the entry `handed_out`. It changes together with Raft's configuration.
     members: Membership,
-    /// The same of the configuration itself, as far as it is in between.
+    /// Whether Raft's configuration is joint as of the entry `handed_out`.
     joint: Joint,
-    /// The last committed entry that was handed out.
+    /// Index of the last committed entry that was handed to the apply loop in a [`Round`].
     handed_out: u64,
 }
 
@@ -147,6 +154,7 @@ impl Consensus {
             .iter()
             .map(|entry| entry_to_raft(entry).expect("the log holds only entries that passed the checks on arrival"))
             .collect();
+
         let config = raft::Config {
             id: start.id,
             election_tick: start.election_ticks.max(2),
@@ -159,21 +167,24 @@ impl Consensus {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             batch_append: true,
-            // Counted, but never a reason to refuse: see [`Self::has_room`].
+            // Raft counts uncommitted bytes only if it has a limit. This limit is never reached: `has_room` applies the
+            // real one.
             max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..raft::Config::default()
         };
+
         let joins = start.conf_state.voters.is_empty();
         let joint = Joint::of(&start.conf_state, start.id);
         let log = MemoryLog::new(start.hard_state, start.conf_state, start.start, entries, start.applied);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut raw = RawNode::new(&config, log, &logger).expect("the configuration is within raft's bounds");
         if joins {
-            // The first voters stand in no entry of the log: who begins with it would never hear of them. So whoever joins
-            // answers every append by asking for a snapshot, of any index.
+            // The founding voters appear in no log entry, so a member that started from the log alone would never learn
+            // of them. A joining member therefore answers every append with a request for a snapshot at any index.
             raw.raft.pending_request_snapshot = 1;
         }
+
         Self {
             raw,
             election: Election::new(
@@ -189,14 +200,16 @@ impl Consensus {
         }
     }
 
-    /// Takes a message from the network, or a snapshot's message once the snapshot is here. Messages that break the
-    /// protocol are dropped. Answers what the message proves to be wrong with a log.
+    /// Passes a peer's message to Raft. For a snapshot, the node calls this when the snapshot has arrived in full.
+    /// Drops messages that break the protocol. Returns a fault if the message proves that a log is wrong.
     pub(crate) fn step(&mut self, from: u64, message: RaftMessage) -> Option<LogFault> {
         if message.from != from || message.to != self.id {
             return None;
         }
         let mut message = message_to_raft(message)?;
-        // A leader tells of commitment no more than the receiver is known to have. Raft would panic.
+
+        // A heartbeat's commit index never exceeds what the receiver has acknowledged. If it exceeds this log, the
+        // member has lost entries, and Raft would panic.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgHeartbeat
             && message.term >= raft.term
@@ -204,32 +217,39 @@ impl Consensus {
         {
             return Some(LogFault::TooShort { acknowledged: message.commit });
         }
-        // Whoever leads has all that was ever committed. Raft would answer for ever that it has more than this.
+
+        // A leader has every committed entry, so its terms must match ours up to our commit index. Raft does not check
+        // this: it would answer forever that it has already committed more.
         if message.msg_type == MessageType::MsgAppend && message.term >= raft.term && message.index <= self.commit() {
             let own_term = raft.raft_log.term(message.index).unwrap_or(0);
             if own_term != 0 && own_term != message.log_term {
                 return Some(LogFault::Differs { index: message.index });
             }
         }
+
         if message.msg_type == MessageType::MsgTimeoutNow && !(self.raw.raft.promotable() && self.may_campaign()) {
             return None;
         }
-        // An acknowledgement of entries that this leader never had would count for commitment later.
+
+        // Raft would count an acknowledgement beyond the end of this log towards the commit of later entries.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgAppendResponse
             && !message.reject
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // One that led in this term until it was started again is told of what it had.
+            // A member that led in this term and then restarted may get acknowledgements for entries that it sent but
+            // never synced. That is no fault.
             return self.is_leader().then_some(LogFault::OfSender);
         }
 
         if message.msg_type == MessageType::MsgAppendResponse && message.reject {
             self.repeats.forget(from);
         }
-        // Raft tells rounds apart by their context. If a copy of a request came late, a late reply to the first round would
-        // confirm every read before the copy. So the leader adds a number of its own, and takes it off in `next_round`.
+
+        // Raft identifies a read-index round by its context. If a duplicate of a request arrived late, a late heartbeat
+        // reply from the first round would confirm all reads queued before the duplicate. So the leader appends a
+        // counter that makes each context unique, and strips it again in `next_round`.
         if message.msg_type == MessageType::MsgReadIndex {
             if !self.is_leader() {
                 return None;
@@ -238,16 +258,17 @@ impl Consensus {
             let context = &mut message.entries[0].data;
             *context = [context, &self.reads_forwarded.to_le_bytes()[..]].concat().into();
         }
+
         self.step_raft(message);
         None
     }
 
-    /// Appends an entry, if this member leads and may. `false`: nothing happened.
+    /// Appends an entry to the log. Returns `false` and does nothing if this member cannot propose.
     pub(crate) fn propose(&mut self, data: Bytes) -> bool {
         self.can_propose() && self.propose_entry(Entry { data, ..Default::default() })
     }
 
-    /// Whether a leader may write another batch ahead of what is committed.
+    /// Returns whether this member can propose and its uncommitted entries leave room for another batch.
     pub(crate) fn has_room(&self) -> bool {
         self.can_propose() && self.raw.raft.uncommitted_size() < UNCOMMITTED_BYTES_MAX
     }
@@ -258,7 +279,7 @@ impl Consensus {
         self.raw.raft.step(message).is_ok()
     }
 
-    /// Whether this member leads and is not handing leadership over.
+    /// Returns whether this member leads and is not transferring leadership.
     pub(crate) fn can_propose(&self) -> bool {
         self.is_leader() && self.raw.raft.lead_transferee.is_none()
     }
@@ -268,14 +289,14 @@ impl Consensus {
         self.raw.read_index(context.to_vec());
     }
 
-    /// Hands leadership to a voter. Nothing happens when this member does not lead.
+    /// Transfers leadership to a voter. Does nothing if this member does not lead.
     pub(crate) fn transfer_leader(&mut self, to: u64) {
         if self.is_leader() {
             self.raw.transfer_leader(to);
         }
     }
 
-    /// The voter to which this leader is handing over.
+    /// Returns the voter to which this leader is transferring leadership.
     pub(crate) fn transferee(&self) -> Option<u64> {
         self.raw.raft.lead_transferee
     }
@@ -290,12 +311,13 @@ impl Consensus {
         self.raw.report_snapshot(to, status);
     }
 
-    /// Everything up to this round's number is durable.
+    /// Records that the round `number` and all earlier rounds are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
 
-    /// The store applied everything up to `index`. Raft learns of it once its log is durable that far.
+    /// Records that the store has applied all entries up to `index`. Raft's applied index advances only as far as the
+    /// log is committed and durable.
     pub(crate) fn applied(&mut self, index: u64) {
         let log = &self.raw.raft.raft_log;
         let index = index.min(log.committed).min(log.persisted);
@@ -305,25 +327,26 @@ impl Consensus {
         }
     }
 
-    /// The store applies nothing more until it is replaced. Raft counts changes of members that were handed out as pending, and
-    /// would never let this member campaign; but the others may lack entries that only its log has.
+    /// Records that the store applies nothing more until it is replaced, by marking all entries that were handed out as
+    /// applied. Otherwise Raft would count unapplied membership changes as pending and never let this member campaign,
+    /// although its log may be the only one that has the newest entries.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }
 
-    /// The last committed entry that was handed out.
+    /// Returns the index of the last committed entry that was handed to the apply loop.
     pub(crate) fn handed_out(&self) -> u64 {
         self.handed_out
     }
 
-    /// Frees memory; see [`MemoryLog::trim`].
-    pub(crate) fn trim(&mut self, bytes_max: usize, keep_behind: u64) {
-        self.raw.mut_store().trim(bytes_max, keep_behind);
+    /// Drops old applied entries from memory; see [`MemoryLog::trim`].
+    pub(crate) fn trim(&mut self, bytes_max: usize, keep_after: u64) {
+        self.raw.mut_store().trim(bytes_max, keep_after);
     }
 
     pub(crate) fn offer_snapshot(&mut self, point: SnapshotPoint) {
         self.raw.mut_store().offer_snapshot(point);
-        // Followers answer heartbeats, and raft then tries again to send what they lack.
+        // Send heartbeats at once: each reply makes Raft retry sending what that follower lacks.
         self.raw.ping();
     }
 
@@ -335,13 +358,15 @@ impl Consensus {
         self.raw.store().take_snapshot_wanted()
     }
 
-    /// What raft wants done, if anything.
+    /// Returns the next batch of work, or `None` if Raft has nothing to do.
     pub(crate) fn next_round(&mut self) -> Option<Round> {
         if !self.raw.has_ready() {
             return None;
         }
         let mut ready = self.raw.ready();
         let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
+
+        // Collect the messages. Read-index replies lose the counter that `step` appended to their context.
         for mut message in ready.take_messages() {
             if message.msg_type == MessageType::MsgReadIndexResp {
                 let context = &mut message.entries[0].data;
@@ -352,16 +377,21 @@ impl Consensus {
         let pause_ticks = self.raw.raft.election_timeout();
         round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
-            // These two promise nothing, and reads wait for them.
-            let free = matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
-            message_from_raft(message, if free { &mut round.messages } else { &mut round.messages_persisted });
+            // Heartbeat replies and read-index requests make no promise about the disk, so reads need not wait for an
+            // fsync.
+            let is_immediate =
+                matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
+            message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });
         }
+
         round.hard_state = ready.hs().map(|hard_state| HardState {
             term: hard_state.term,
             vote: hard_state.vote,
             commit: hard_state.commit,
         });
         round.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
+
+        // Bring the log in memory up to date. The disk follows asynchronously.
         if !ready.snapshot().is_empty() {
             let point = snapshot_from_raft(ready.snapshot());
             self.raw.mut_store().reset(point.index, point.term);
@@ -371,6 +401,7 @@ impl Consensus {
         let entries = ready.take_entries();
         round.entries = entries.iter().map(entry_from_raft).collect();
         self.raw.mut_store().append(&entries);
+
         let committed = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
         round.committed = committed.into_iter().map(|entry| self.committed_entry(entry)).collect();
@@ -391,7 +422,7 @@ impl Consensus {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Who leads; 0: nobody known.
+    /// Returns the id of the leader, or 0 if no leader is known.
     pub(crate) fn leader(&self) -> u64 {
         self.raw.raft.leader_id
     }
@@ -408,37 +439,38 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The last index that is durable here.
+    /// Returns the index of the last entry that is durable on this member.
     pub(crate) fn persisted_index(&self) -> u64 {
         self.raw.raft.raft_log.persisted
     }
 
-    /// The first index in memory.
+    /// Returns the index of the first entry in memory.
     pub(crate) fn first_index(&self) -> u64 {
         self.raw.store().first()
     }
 
-    /// Whether an entry of this term is committed: only then does a leader know what is.
+    /// Returns whether an entry of the current term is committed. Until then, a new leader's commit index may be out of
+    /// date.
     pub(crate) fn committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Whether an entry of this term was applied here.
+    /// Returns whether this member has applied an entry of the current term.
     pub(crate) fn applied_in_term(&self) -> bool {
         self.raw.raft.apply_to_current_term()
     }
 
-    /// Whether this member is the only voter.
+    /// Returns whether this member is the only voter.
     pub(crate) fn is_sole_voter(&self) -> bool {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
     }
 
-    /// Whether these members are a quorum, in both halves of a joint configuration.
+    /// Returns whether these members form a quorum. A joint configuration requires a majority in both halves.
     pub(crate) fn is_quorum(&self, members: impl Iterator<Item = u64>) -> bool {
         self.raw.raft.prs().has_quorum(&members.collect())
     }
 
-    /// The other voters, in ascending order.
+    /// Returns the other voters, in ascending order.
     pub(crate) fn other_voters(&self) -> Vec<u64> {
         let prs = self.raw.raft.prs();
         let mut voters: Vec<u64> = prs.conf().voters().ids().iter().filter(|&id| id != self.id).collect();
@@ -446,12 +478,12 @@ impl Consensus {
         voters
     }
 
-    /// How much of the log a member is known to have; `None` when it is no member.
+    /// Returns the last index that `peer` is known to have (Raft's match index), or `None` if `peer` is not a member.
     pub(crate) fn matched(&self, peer: u64) -> Option<u64> {
         self.raw.raft.prs().get(peer).map(|progress| progress.matched)
     }
 
-    /// Whether a member answered this leader lately, and lacks so much that only a snapshot can help it.
+    /// Returns whether `peer` has answered this leader recently and can catch up only with a snapshot.
     pub(crate) fn needs_snapshot(&self, peer: u64) -> bool {
         self.raw.raft.prs().get(peer).is_some_and(|progress| {
             let is_beyond_log = progress.matched == 0 && progress.next_idx < self.first_index();
@@ -459,7 +491,7 @@ impl Consensus {
         })
     }
 
-    /// Whether a member answered this leader lately.
+    /// Returns whether `peer` has answered this leader recently.
     pub(crate) fn is_active(&self, peer: u64) -> bool {
         self.raw.raft.prs().get(peer).is_some_and(|progress| progress.recent_active)
     }

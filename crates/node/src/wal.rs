@@ -1,9 +1,14 @@
-//! The write-ahead log: raft's entries and hard state, in segments of a fixed size.
+//! The write-ahead log: stores Raft's entries and hard state in segment files of a fixed size.
 //!
-//! Owns the files of one folder, their order and their recycling. Does not own what entries mean, nor when old ones may
-//! go. Format: docs/formats-wal.md. Invariants: every append is one frame, synced before the next one is written, so that
-//! a broken frame with a valid one behind it is damage and never a crash; a segment gets its name only after its header
-//! is durable; after a failed write or sync nothing is written again.
+//! [`Wal`] creates, orders and recycles the segments in one folder. It does not interpret entries, and the node decides
+//! when old entries may be removed. The file format is in docs/formats-wal.md.
+//!
+//! Three invariants let recovery distinguish a crash from damage:
+//!
+//! - Every append is one frame, and is synced before the next frame is written. So a broken frame that is followed by a
+//!   valid frame is damage, never a torn write.
+//! - A segment gets its name only after its header is durable.
+//! - After a failed write or sync, the log writes nothing more.
 
 mod format;
 mod held;
@@ -26,61 +31,65 @@ use std::sync::Arc;
 pub use format::FORMAT_VERSION;
 pub use reader::LogReader;
 
-/// Segments that are empty and kept for later, at the most.
+/// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
-/// Zeros are written in pieces of this size, bytes. Linux keeps a piece in memory as one, and looks at all of it at every
-/// small write into it later: with a mebibyte, writing and syncing a frame took a third more CPU.
+/// Size of the writes that fill a new file with zeros, in bytes. Linux caches each write as one unit, and walks the
+/// whole unit on every later small write into it. With 1 MiB, writing and syncing a frame takes a third more CPU time.
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
-/// A buffer that grew beyond this is given back, bytes.
+/// The frame buffer is freed after a write if its capacity exceeds this many bytes.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// Releases that wrote the log's version 1 took the time of day in nanoseconds for a process's number: others may remember
-/// such numbers, and this is above them all.
-const LIVES_BEGIN: u64 = 1 << 63;
+/// Lowest incarnation number. Releases that wrote format version 1 used the wall clock in nanoseconds as the
+/// incarnation. Peers may remember such numbers, and this value is above all of them.
+const INCARNATION_BASE: u64 = 1 << 63;
 
-/// How the log writes.
+/// Settings of the write-ahead log.
 #[derive(Clone, Copy, Debug)]
 pub struct WalConfig {
-    /// Length of a segment, bytes. A frame that is larger gets a segment of its own length.
+    /// Length of a segment, in bytes. A frame that does not fit gets a longer segment of its own.
     pub segment_bytes: u64,
-    /// Whether to sync. Without, a power cut may lose what was acknowledged: for tests and throw-away clusters.
+    /// Whether to fsync every frame. Without fsync, a power cut may lose acknowledged writes, which is acceptable only
+    /// for tests and disposable clusters.
     pub sync: bool,
-    /// Whether a segment is kept ready for when the newest one is full. Without, the disk has that room for other things.
+    /// Whether to keep a spare file ready for the next segment. Turning this off frees the space on a nearly full disk.
     pub keeps_spares: bool,
-    /// Grows the marks of segments. Must be random and secret outside of tests: a client that knew a mark could write values
-    /// that look like frames.
+    /// Seed for the random marks that identify the frames of each segment. It must be random and secret outside of
+    /// tests: a client that knew a mark could write values that look like frames.
     pub mark_seed: u64,
 }
 
-/// Whose log it is. A log of another cluster or member is refused.
+/// The cluster and member that a log belongs to. Opening the log of another cluster or member fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// Id of the cluster.
     pub cluster_id: u64,
-    /// The member.
+    /// Id of the member.
     pub member_id: u64,
 }
 
-/// What a log held when it was opened.
+/// The contents of a log at the time it was opened.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Recovered {
     /// The newest hard state.
     pub hard_state: HardState,
-    /// The entries behind `start`, without gaps.
+    /// The entries after `start`, without gaps.
     pub entries: Vec<LogEntry>,
-    /// The position that the log begins behind. The configuration is known only if it stems from a snapshot.
+    /// The position just before the first entry. Its configuration is set only if the position comes from a snapshot.
     pub start: SnapshotPoint,
     /// Whether the log was closed by [`Wal::mark_clean`], with nothing written since.
     pub clean: bool,
 }
 
 impl Recovered {
-    /// Index and term of the last entry, or of the start.
-    fn last(&self) -> (u64, u64) {
-        self.entries.last().map_or((self.start.index, self.start.term), |entry| (entry.index, entry.term))
+    /// Returns the last entry's index and term, or those of `start` if there are no entries.
+    fn last(&self) -> EntryId {
+        match self.entries.last() {
+            Some(entry) => EntryId { index: entry.index, term: entry.term },
+            None => EntryId { index: self.start.index, term: self.start.term },
+        }
     }
 
-    /// The term of an entry, or of the start; `None`: the log does not hold that index.
+    /// Returns the term at `index`, which may be the index of `start`. Returns `None` if the index is outside the log.
     pub(crate) fn term_at(&self, index: u64) -> Option<u64> {
         match index.checked_sub(self.start.index)?.checked_sub(1) {
             None => Some(self.start.term),
@@ -88,7 +97,8 @@ impl Recovered {
         }
     }
 
-    /// Whether a store that has applied `applied_index` can go on with this log: an error says that files are missing.
+    /// Checks that a store that has applied `applied_index` can continue with this log. An error means that files are
+    /// missing.
     pub fn check(&self, folder: &str, applied_index: u64) -> Result<(), DiskError> {
         if self.start.index > applied_index {
             let what = format!(
@@ -100,20 +110,23 @@ impl Recovered {
         Ok(())
     }
 
-    /// The entries that this member did not know to be committed when it stopped, though others may have acknowledged them.
+    /// Returns the entries after the recorded commit index. Other members may have committed and acknowledged them
+    /// before this member stopped.
     pub fn undecided(&self) -> &[LogEntry] {
         let decided = self.hard_state.commit.saturating_sub(self.start.index);
         self.entries.get(usize::try_from(decided).unwrap_or(usize::MAX)..).unwrap_or_default()
     }
 
-    /// Whether this is the whole log of a store that has applied this entry (index, term): like [`Self::check`], and it must
-    /// hold that entry. Only a store that just came from another member (at `received_index`) may be ahead of its log.
+    /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
+    /// entry's index and term. A store may be ahead of its log only if it has just come from another member, that is,
+    /// if `received_index` is its applied index.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
         if found == Some(applied.1) || received_index == applied.0 {
             return Ok(());
         }
+
         let last = self.start.index + self.entries.len() as u64;
         let what = match found {
             None => format!(
@@ -129,29 +142,44 @@ impl Recovered {
     }
 }
 
-/// A closed segment.
+/// The index and term that identify a log entry.
+#[derive(Clone, Copy)]
+struct EntryId {
+    index: u64,
+    term: u64,
+}
+
+/// An unused file that can become a segment.
+struct Spare {
+    name: String,
+    file_bytes: u64,
+}
+
+/// A segment that receives no more frames.
 #[derive(Clone, Copy, Debug)]
 struct Sealed {
     sequence: u64,
     file_bytes: u64,
-    /// The highest index of an entry in it; 0: none that still counts.
+    /// Highest index of an entry in the segment. It is 0 if the segment has no entries, or a snapshot has superseded
+    /// them.
     index_max: u64,
 }
 
-/// The segment that is written to.
+/// The segment that receives new frames.
 struct Active {
     sequence: u64,
     file: Arc<dyn DiskFile>,
     file_bytes: u64,
-    /// Where the next frame goes.
+    /// File offset of the next frame.
     offset: u64,
     index_max: u64,
-    /// The mark that its frames begin with. `None`: the segment is of version 1, and the next write begins a new one.
+    /// The mark that starts each frame of the segment. It is `None` for a segment of format version 1; the next write
+    /// then starts a new segment.
     mark: Option<u64>,
 }
 
 impl Active {
-    /// Whether it has no frame yet.
+    /// Returns whether the segment has no frame yet.
     fn is_empty(&self) -> bool {
         self.offset == FIRST_FRAME_OFFSET
     }
@@ -163,37 +191,38 @@ pub struct Wal {
     folder: String,
     config: WalConfig,
     identity: Identity,
-    /// Oldest first.
+    /// The sealed segments, oldest first.
     sealed: Vec<Sealed>,
     active: Active,
-    /// Names and lengths of spare segments.
-    spares: Vec<(String, u64)>,
+    spares: Vec<Spare>,
     held: Held,
     next_frame: u64,
     marks: StdRng,
     hard_state: HardState,
-    /// Index and term of the last entry, or of what the log begins behind.
-    last: (u64, u64),
+    /// The last entry, or the position at which the log starts if it has no entries.
+    last: EntryId,
     buffer: Vec<u8>,
+    /// Whether a write or sync has failed, after which the log refuses all writes.
     poisoned: bool,
     written_bytes: u64,
 }
 
 impl Wal {
-    /// Whose log a folder holds: a member that starts again is who its log says. `None`: there is no log yet.
+    /// Returns the identity stored in a folder's log, or `None` if there is no log yet. A restarting member takes its
+    /// ids from here.
     pub fn identity_of(disk: &dyn Disk, folder: &str) -> Result<Option<Identity>, DiskError> {
         recovery::identity_of(disk, folder)
     }
 
-    /// Reads a folder's log without opening it for writing; `None`: there is none. On a disk that refuses to be changed
-    /// nothing is, a torn tail included.
+    /// Reads a folder's log without opening it for appends. Returns `None` if there is no log. Recovery rewrites the
+    /// last frame and cuts off a torn tail, so pass a read-only `disk` to leave the files untouched.
     pub fn read(disk: &dyn Disk, folder: &str) -> Result<Option<(Identity, Recovered)>, DiskError> {
         let Some(identity) = Self::identity_of(disk, folder)? else { return Ok(None) };
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// What can be read of a damaged log, and, if anything is lost to a store that has applied `applied_index`, the damage. Only
-    /// for a member whose cluster is gone.
+    /// Reads as much of a damaged log as possible. Also returns the damage if it affects data that a store at
+    /// `applied_index` still needs. A member may continue from the result only if the rest of its cluster is gone.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -206,8 +235,8 @@ impl Wal {
         }
     }
 
-    /// Like [`Self::open`], for a store that has applied `applied_index`: damaged segments of which it needs nothing are removed.
-    /// Answers the damage, too.
+    /// Opens the log like [`Self::open`], but removes damaged segments that a store at `applied_index` does not need.
+    /// Also returns the damage that was removed.
     pub fn open_behind(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -224,8 +253,8 @@ impl Wal {
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
 
-    /// Removes damaged segments, and those before them, if a store that has applied `applied_index` needs none of them. Answers
-    /// the damage, or fails with it when something would be lost.
+    /// Removes the damaged segments and all older ones, if a store at `applied_index` needs none of them. Returns the
+    /// damage, or fails with it if data would be lost.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -235,17 +264,18 @@ impl Wal {
         let salvaged = recovery::salvage(disk, folder, identity, applied_index);
         let Some(damage) = salvaged.damage else { return Ok(None) };
         let Some(first) = salvaged.first_sequence else { return Err(damage) };
+
         for sequence in recovery::sequences(disk, folder)?.into_iter().filter(|&sequence| sequence < first) {
-            // One after the other, so that no crash leaves a gap.
+            // Sync each removal before the next, so that a crash leaves no gap between segments.
             let removed = disk.remove(&segment_path(folder, sequence)).and_then(|()| disk.sync_dir(folder));
             removed.map_err(|error| DiskError::io(segment_path(folder, sequence), error))?;
         }
         Ok(Some(damage))
     }
 
-    /// Opens a folder's log, or makes one in an empty folder. A torn tail is cut off, durably.
+    /// Opens a folder's log, or creates a log if the folder has none. Durably cuts off a torn tail.
     ///
-    /// Fails when the log is damaged, of an unknown version, or somebody else's.
+    /// Fails if the log is damaged, has an unknown format version, or belongs to another member or cluster.
     pub fn open(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -257,6 +287,7 @@ impl Wal {
             "a segment of {} bytes has no room for a frame",
             config.segment_bytes
         );
+
         disk.create_folder(folder).map_err(|error| DiskError::io(folder, error))?;
         let found = recovery::recover(&*disk, folder, identity)?;
         let mut spares = found.spares;
@@ -271,6 +302,7 @@ impl Wal {
             }
         };
         let active = made.map_err(|error| DiskError::io(folder, error))?;
+
         let held = Held::find(&*disk, folder)?;
         let mut wal = Self {
             disk,
@@ -293,12 +325,13 @@ impl Wal {
         Ok((wal, found.recovered))
     }
 
-    /// Makes all of `persists` durable with one write and one sync, in order. After an error the log refuses everything:
-    /// what is on the disk is unknown.
+    /// Makes all of `persists` durable, in order, with one write and one sync. After an error the log refuses all
+    /// writes, because the contents of the disk are unknown.
     pub fn append(&mut self, persists: &[Persist]) -> Result<(), DiskError> {
         if persists.is_empty() {
             return Ok(());
         }
+
         let mut records = Vec::new();
         for persist in persists {
             if let Some(point) = &persist.snapshot {
@@ -312,23 +345,26 @@ impl Wal {
         self.write(&records)
     }
 
-    /// Notes durably that another process goes on with the log. Answers a number above that of every process before it, whatever
-    /// the clock says.
+    /// Durably records that a new process has taken over the log, and returns the incarnation number of that process.
+    /// The number derives from the frame counter, so it exceeds that of every earlier process regardless of the wall
+    /// clock.
     pub fn begin_life(&mut self) -> Result<u64, DiskError> {
-        let number = LIVES_BEGIN + self.next_frame;
+        let number = INCARNATION_BASE + self.next_frame;
         self.write(&[Record::HardState(self.hard_state)])?;
         Ok(number)
     }
 
-    /// Notes that everything is written and the process stops: the end of the log is then known to be its end.
+    /// Records a clean shutdown, so that the next start knows that the log is complete.
     pub fn mark_clean(&mut self) -> Result<(), DiskError> {
         self.write(&[Record::Clean])
     }
 
-    /// Gives up segments that hold nothing beyond `up_to`: they become spares, or go.
+    /// Releases the oldest segments that have no entry after `up_to`. Each is held for a backup, kept as a spare, or
+    /// deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // An empty segment does not stand for itself yet.
+        // An empty active segment has not recorded the log's position and hard state yet, so the older segments must
+        // stay.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to
@@ -340,27 +376,28 @@ impl Wal {
         Ok(())
     }
 
-    /// Keeps entries from `from` on for [`LogReader`] when the log needs them no more, in up to `bytes_max` of files. `u64::MAX`: none.
+    /// Keeps released segments that contain entries at or after `from` for a [`LogReader`], up to `bytes_max` in total.
+    /// With a `from` of `u64::MAX`, no segment is kept.
     pub fn hold(&mut self, from: u64, bytes_max: u64) -> Result<(), DiskError> {
         self.check_usable()?;
         let result = self.held.want(&*self.disk, &self.folder, from, bytes_max);
         result.map_err(|error| DiskError::io(&self.folder, error))
     }
 
-    /// What of the disk is held, bytes.
+    /// Returns the size of the segments that are held for a backup, in bytes.
     pub fn held_bytes(&self) -> u64 {
         self.held.bytes()
     }
 
-    /// What was appended since this log was opened, bytes.
+    /// Returns the number of bytes appended since the log was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    /// What the log takes of the disk, spare and held segments included, bytes.
+    /// Returns the disk space that the log takes, including spare and held segments, in bytes.
     pub fn disk_bytes(&self) -> u64 {
         let sealed: u64 = self.sealed.iter().map(|sealed| sealed.file_bytes).sum();
-        let spares: u64 = self.spares.iter().map(|(_, file_bytes)| file_bytes).sum();
+        let spares: u64 = self.spares.iter().map(|spare| spare.file_bytes).sum();
         sealed + spares + self.held.bytes() + self.active.file_bytes
     }
 
@@ -379,13 +416,18 @@ impl Wal {
         })
     }
 
+    /// Writes `records` as one frame and syncs it. Starts a new segment first if the active one has no room.
     fn write(&mut self, records: &[Record<&LogEntry>]) -> Result<(), DiskError> {
         self.check_usable()?;
         self.check_order(records);
+
         let body_bytes: usize = records.iter().map(Record::encoded_bytes).sum();
-        // What a reader must know that begins at this segment, because the older ones are gone.
-        let opening = [Record::Position { index: self.last.0, term: self.last.1 }, Record::HardState(self.hard_state)];
+        // The first frame of a segment repeats the log's position and hard state, so that recovery can start there once
+        // the older segments are gone.
+        let opening =
+            [Record::Position { index: self.last.index, term: self.last.term }, Record::HardState(self.hard_state)];
         let opening_bytes: usize = opening.iter().map(Record::encoded_bytes).sum();
+
         let offered = if self.active.is_empty() { opening_bytes } else { 0 };
         let has_room = self.active.offset + room_for(offered + body_bytes) <= self.active.file_bytes;
         let mark = match self.active.mark.filter(|_| has_room) {
@@ -396,11 +438,17 @@ impl Wal {
                 self.poison_on_error(next, result)?
             }
         };
+
         let opening = if self.active.is_empty() { &opening[..] } else { &[] };
         let frame = Frame { mark, offset: self.active.offset, number: self.next_frame };
         format::encode_frame(&mut self.buffer, frame, opening.iter().chain(records));
+        debug_assert!(
+            self.active.offset + self.buffer.len() as u64 <= self.active.file_bytes,
+            "the frame must fit into the active segment"
+        );
         let result = self.active.file.write_at(&self.buffer, self.active.offset).and_then(|()| self.sync());
         self.poison_on_error(self.active.sequence, result)?;
+
         self.active.offset += self.buffer.len() as u64;
         self.written_bytes += self.buffer.len() as u64;
         self.next_frame += 1;
@@ -415,31 +463,32 @@ impl Wal {
         if self.config.sync { self.active.file.sync() } else { Ok(()) }
     }
 
-    /// Entries follow what is there or replace its end, and never skip: else a reader would refuse the log.
+    /// Asserts that each entry follows the log or replaces its tail. Recovery would refuse a log with a gap.
     fn check_order(&self, records: &[Record<&LogEntry>]) {
-        let mut last = self.last;
+        let mut last_index = self.last.index;
         for record in records {
             match record {
                 Record::Entry(entry) => {
                     assert!(entry.index > 0, "entry 0 does not exist");
-                    assert!(entry.index <= last.0 + 1, "entry {} leaves a gap behind {}", entry.index, last.0);
-                    last = (entry.index, entry.term);
+                    assert!(entry.index <= last_index + 1, "entry {} leaves a gap behind {}", entry.index, last_index);
+                    last_index = entry.index;
                 }
-                Record::Snapshot(point) => last = (point.index, point.term),
+                Record::Snapshot(point) => last_index = point.index,
                 Record::HardState(_) | Record::Position { .. } | Record::Clean => {}
             }
         }
     }
 
+    /// Updates the state in memory after `records` were written.
     fn note(&mut self, records: &[Record<&LogEntry>]) {
         for record in records {
             match record {
                 Record::Entry(entry) => {
-                    self.last = (entry.index, entry.term);
+                    self.last = EntryId { index: entry.index, term: entry.term };
                     self.active.index_max = self.active.index_max.max(entry.index);
                 }
                 Record::Snapshot(point) => {
-                    self.last = (point.index, point.term);
+                    self.last = EntryId { index: point.index, term: point.term };
                     for sealed in &mut self.sealed {
                         sealed.index_max = 0;
                     }
@@ -450,7 +499,7 @@ impl Wal {
         }
     }
 
-    /// Goes on in a new segment with room for `needed` bytes; answers its mark.
+    /// Seals the active segment and starts a new one of at least `needed` bytes. Returns the mark of the new segment.
     fn rotate(&mut self, needed: u64) -> io::Result<u64> {
         let sequence = self.active.sequence + 1;
         let file_bytes = self.config.segment_bytes.max(needed);
@@ -463,9 +512,10 @@ impl Wal {
             mark: Some(mark),
         };
         let active = make_segment(&*self.disk, &self.folder, &mut self.spares, &header, Filling::Length)?;
+
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
-            // Nobody waits for the end mark: without it a lost segment is only harder to notice.
+            // The end mark is not synced. Losing it only makes a missing newer segment harder to detect.
             format::encode_frame(&mut self.buffer, Frame { mark, offset: full.offset, number: SUCCEEDED }, [].iter());
             if full.offset + self.buffer.len() as u64 <= full.file_bytes {
                 full.file.write_at(&self.buffer, full.offset)?;
@@ -475,18 +525,18 @@ impl Wal {
         Ok(mark)
     }
 
-    /// Takes the oldest segment out of the log. Its name is durably gone before the next one's goes, so that no crash
-    /// leaves a gap.
+    /// Removes the oldest segment from the log. Syncs the folder before the next segment is removed, so that a crash
+    /// leaves no gap between segments.
     fn retire(&mut self, oldest: Sealed) -> io::Result<()> {
         let path = segment_path(&self.folder, oldest.sequence);
         if self.held.wants(&oldest) {
             self.held.take(&*self.disk, &self.folder, &path, oldest)?;
         } else if self.spares.len() < self.spares_max() && oldest.file_bytes == self.config.segment_bytes {
-            let spare = spare_name(oldest.sequence);
-            self.disk.rename(&path, &format!("{}/{spare}", self.folder))?;
-            // A crash may have left a spare of this name, which is replaced.
-            self.spares.retain(|(name, _)| *name != spare);
-            self.spares.push((spare, oldest.file_bytes));
+            let name = spare_name(oldest.sequence);
+            self.disk.rename(&path, &format!("{}/{name}", self.folder))?;
+            // A crash may have left a spare with this name, which the rename has replaced.
+            self.spares.retain(|spare| spare.name != name);
+            self.spares.push(Spare { name, file_bytes: oldest.file_bytes });
         } else {
             self.disk.remove(&path)?;
         }
@@ -497,21 +547,23 @@ impl Wal {
         if self.config.keeps_spares { SPARES_MAX } else { 0 }
     }
 
-    /// Has one spare ready at least, of the right length, and not more than are of use; or none, as the settings say.
+    /// Deletes surplus spares and spares of the wrong length. Creates a spare if none is left and the settings ask for
+    /// spares.
     fn keep_spares(&mut self) -> io::Result<()> {
         let segment_bytes = self.config.segment_bytes;
         let mut kept = Vec::new();
-        for (name, file_bytes) in std::mem::take(&mut self.spares) {
-            if kept.len() < self.spares_max() && file_bytes == segment_bytes {
-                kept.push((name, file_bytes));
+        for spare in std::mem::take(&mut self.spares) {
+            if kept.len() < self.spares_max() && spare.file_bytes == segment_bytes {
+                kept.push(spare);
             } else {
-                self.disk.remove(&format!("{}/{name}", self.folder))?;
+                self.disk.remove(&format!("{}/{}", self.folder, spare.name))?;
             }
         }
+
         if kept.is_empty() && self.config.keeps_spares {
             let name = spare_name(0);
             fill(&*self.disk.create(&format!("{}/{name}", self.folder))?, segment_bytes, Filling::Zeros)?;
-            kept.push((name, segment_bytes));
+            kept.push(Spare { name, file_bytes: segment_bytes });
         }
         self.spares = kept;
         Ok(())
@@ -521,9 +573,9 @@ impl Wal {
 /// How a new segment gets its length.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Filling {
-    /// Written out, so that later writes change no metadata: syncs are then twice as fast.
+    /// The file is filled with zeros. Later writes then change no metadata, which makes syncs twice as fast.
     Zeros,
-    /// Only set, since somebody waits.
+    /// Only the length is set, because an append is waiting for the segment.
     Length,
 }
 
@@ -540,30 +592,31 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
     file.sync()
 }
 
-/// Makes a segment of a spare or a new file. Its header is durable before it gets its name, and its name before it is
-/// written to: a file with a segment's name has a valid header, or is damaged.
+/// Creates a segment from a spare or a new file. The header is durable before the file gets the segment's name, and the
+/// name is durable before any frame is written. So a segment with an invalid header is always damaged.
 fn make_segment(
     disk: &dyn Disk,
     folder: &str,
-    spares: &mut Vec<(String, u64)>,
+    spares: &mut Vec<Spare>,
     header: &SegmentHeader,
     filling: Filling,
 ) -> io::Result<Active> {
     let &SegmentHeader { sequence, file_bytes, mark, .. } = header;
-    let usable = spares.iter().position(|(_, spare_bytes)| *spare_bytes == file_bytes);
+    let usable = spares.iter().position(|spare| spare.file_bytes == file_bytes);
     let (name, file) = match usable.map(|position| spares.remove(position)) {
-        Some((name, _)) => {
+        Some(Spare { name, .. }) => {
             let file = disk.open(&format!("{folder}/{name}"))?;
             (name, file)
         }
         None => {
             let name = spare_name(sequence);
-            spares.retain(|(spare, _)| *spare != name);
+            spares.retain(|spare| spare.name != name);
             let file = disk.create(&format!("{folder}/{name}"))?;
             fill(&*file, file_bytes, filling)?;
             (name, file)
         }
     };
+
     file.write_at(&header.encode(), 0)?;
     file.sync()?;
     disk.rename(&format!("{folder}/{name}"), &segment_path(folder, sequence))?;
@@ -571,7 +624,7 @@ fn make_segment(
     Ok(Active { sequence, file, file_bytes, offset: FIRST_FRAME_OFFSET, index_max: 0, mark })
 }
 
-/// What a frame with such a body needs of a segment: the end mark has its place behind it.
+/// Returns the space that a frame with this body needs in a segment, including room for the end mark after it.
 fn room_for(body_bytes: usize) -> u64 {
     format::frame_bytes(body_bytes) + format::frame_bytes(0)
 }
@@ -580,12 +633,12 @@ fn segment_path(folder: &str, sequence: u64) -> String {
     format!("{folder}/{sequence:016x}.wal")
 }
 
-/// A spare is never named like a segment. `sequence` only makes names differ.
+/// Returns the file name of a spare, which never looks like a segment's name. `sequence` only makes the name unique.
 fn spare_name(sequence: u64) -> String {
     format!("{sequence:016x}.spare")
 }
 
-/// The sequence number in a segment's name.
+/// Returns the sequence number in a segment's file name, or `None` for any other name.
 fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?

@@ -1,5 +1,5 @@
-//! The write-ahead log against damaged files: no panic, no allocation out of proportion, and never an entry or a vote that
-//! was not written. Damage is made from seeds. `docs/testing.md` says more.
+//! Fuzzes the write-ahead log with damaged files. Opening a log must never panic, allocate excessive memory, or return
+//! an entry or a vote that was not written. Seeds determine the damage. See `docs/testing.md`.
 
 #[path = "../../../fuzz/meter.rs"]
 mod meter;
@@ -20,17 +20,18 @@ use std::sync::Arc;
 #[global_allocator]
 static METER: Meter = Meter;
 
-/// Opening makes a spare segment of zeros, one segment is read at once.
+/// Largest allowed single allocation. Opening a log fills a spare segment with zeros, and reads one whole segment at a
+/// time.
 const ALLOCATION_BYTES_MAX: usize = 4 << 20;
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
-/// The first frame of a segment.
+/// File offset of a segment's first frame.
 const FIRST_FRAME_OFFSET: usize = 4_096;
 const FRAME_HEADER_BYTES: usize = 32;
-/// Where a segment's header has its mark, with which each frame begins.
+/// The bytes of a segment's header that hold the mark, which starts each frame.
 const MARK: std::ops::Range<usize> = 64..72;
 
 fn open(disk: &MemoryDisk) -> Result<(Wal, Recovered), DiskError> {
-    // Marks differ from one opening to the next, as they do where the seed is random.
+    // The mark seed differs each time the log is opened, as a random seed does in production.
     let mark_seed = disk.operations();
     let segment_bytes = FIRST_FRAME_OFFSET as u64 + 1_024;
     let config = WalConfig { segment_bytes, sync: true, keeps_spares: true, mark_seed };
@@ -48,7 +49,7 @@ fn entries(first: u64, count: u64, term: u64, data_bytes: usize) -> Persist {
     Persist { entries: (first..first + count).map(entry).collect(), ..Persist::default() }
 }
 
-/// A life with votes, a change of mind, a snapshot, and several segments.
+/// Returns a sequence of writes with votes, replaced entries and a snapshot. It spans several segments.
 fn life() -> Vec<Persist> {
     let vote = |term, vote, commit| Some(HardState { term, vote, commit });
     let conf_state = ConfState { voters: vec![1, 2, 3], ..ConfState::default() };
@@ -66,7 +67,7 @@ fn life() -> Vec<Persist> {
     life
 }
 
-/// What the log held after each of its appends.
+/// The contents of the log after each append.
 struct States {
     states: Vec<Recovered>,
 }
@@ -85,7 +86,7 @@ impl States {
         Self { states }
     }
 
-    /// What is recovered is one of them.
+    /// Asserts that `found` equals one of the states that the log went through.
     fn check(&self, found: &Recovered, what: &str) {
         let same = |state: &Recovered| {
             (state.hard_state, &state.start, &state.entries) == (found.hard_state, &found.start, &found.entries)
@@ -110,7 +111,7 @@ fn corpus() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/wal")
 }
 
-/// Keeps what a failure needs.
+/// Saves the input to the corpus if the test panics.
 struct Keep<'a>(&'a [u8]);
 
 impl Drop for Keep<'_> {
@@ -123,7 +124,7 @@ impl Drop for Keep<'_> {
     }
 }
 
-/// Opens a log of one file.
+/// Opens a log whose only segment consists of `bytes`. Returns `None` if the log is refused.
 fn open_alone(bytes: &[u8]) -> Option<Recovered> {
     let disk = MemoryDisk::new();
     drop(open(&disk).unwrap());
@@ -143,12 +144,12 @@ fn a_damaged_log_is_refused_or_ends_earlier() {
     let (mut refused, mut taken) = (0, 0);
     for seed in 0..16_000 {
         let mut mutator = Mutator::new(seed);
-        // What comes last matters most: a torn end looks like damage.
+        // Prefer the last segment, where recovery must distinguish a torn write from damage.
         let count = files.len() as u64;
         let choice = if mutator.random.one_in(2) { count - 1 } else { mutator.random.below(count) };
         let (path, bytes) = &files[choice as usize];
         let (_, other) = &files[mutator.random.below(count) as usize];
-        // The empty part between header and frames is of no use.
+        // Skip the padding between the header and the frames, which recovery ignores.
         let (head, frames) = bytes.split_at(FIRST_FRAME_OFFSET);
         let damaged = if mutator.random.one_in(5) {
             [&mutator.mutate(&head[..80], other), &bytes[80..]].concat()
@@ -165,7 +166,7 @@ fn a_damaged_log_is_refused_or_ends_earlier() {
             Ok((mut wal, recovered)) => {
                 taken += 1;
                 states.check(&recovered, &what);
-                // It goes on, and what was cut off does not come back.
+                // The log accepts new writes, and the torn tail does not reappear.
                 let last = recovered.entries.last().map_or(recovered.start.index, |entry| entry.index);
                 let more = entries(last + 1, 1, 9, 50);
                 wal.append(std::slice::from_ref(&more)).unwrap();
@@ -179,7 +180,7 @@ fn a_damaged_log_is_refused_or_ends_earlier() {
     assert!(refused > 500 && taken > 500, "the damage is of every kind");
 }
 
-/// Frames whose checksums are right although their records are not.
+/// Opens logs whose frames have valid checksums but invalid records.
 #[test]
 fn a_forged_log_ends_no_process() {
     for input in std::fs::read_dir(corpus()).into_iter().flatten() {
@@ -211,14 +212,14 @@ fn u32_at(bytes: &[u8], offset: usize) -> usize {
     u32::from_le_bytes(bytes[offset..offset + 4].try_into().unwrap()) as usize
 }
 
-/// Ends bytes in the checksum of all before it.
+/// Overwrites the last four bytes with the checksum of the bytes before them.
 fn seal(bytes: &mut [u8]) {
     let end = bytes.len() - 4;
     let checksum = crc32c::crc32c(&bytes[..end]);
     bytes[end..].copy_from_slice(&checksum.to_le_bytes());
 }
 
-/// A segment as the first and only one of a log, with some bodies damaged and all checksums right.
+/// Rebuilds a segment as the only segment of a log. Mutates some frame bodies, and makes all checksums valid.
 fn forge(mutator: &mut Mutator, bytes: &[u8]) -> Vec<u8> {
     let mut forged = bytes[..80].to_vec();
     forged[32..40].copy_from_slice(&1u64.to_le_bytes());
@@ -230,7 +231,7 @@ fn forge(mutator: &mut Mutator, bytes: &[u8]) -> Vec<u8> {
         let body_bytes = u32_at(bytes, offset + 20);
         let mut frame = bytes[offset..offset + FRAME_HEADER_BYTES].to_vec();
         if frame[8..16] == [0xff; 8] {
-            // The end mark: no segment follows this one.
+            // Leave out the end mark, because no segment follows the forged one.
             break;
         }
         let body = &bytes[offset + FRAME_HEADER_BYTES..offset + FRAME_HEADER_BYTES + body_bytes];

@@ -1,4 +1,4 @@
-//! The loop alone, on a store in memory: who waits for what, and what is told.
+//! Tests the apply loop with a store in memory: which tasks wait, and which news the loop reports.
 
 use super::*;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use quorate_store::store::{Bootstrap, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
-/// The loop of member 1 of so many.
+/// Returns the apply loop of member 1 in a cluster of `members` members.
 fn applier(members: u64) -> Applier<&'static str> {
     let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 1 << 16 } };
     let table = (1..=members).map(|id| Member { id, ..Member::default() }).collect();
@@ -28,7 +28,7 @@ fn put(index: u64) -> CommittedEntry {
     CommittedEntry { index, term: 1, payload: Payload::Commands(batch.encode_to_vec().into()) }
 }
 
-/// Applies what was handed in; how far that went.
+/// Applies all queued entries, and returns the index that was reached.
 fn apply_all(applier: &mut Applier<&'static str>) -> Option<u64> {
     while let Some(entry) = applier.next_entry() {
         let outcome = applier.apply(entry, &|_| true).expect("a sound disk").expect("nothing is wrong");
@@ -38,7 +38,7 @@ fn apply_all(applier: &mut Applier<&'static str>) -> Option<u64> {
     applier.take_reached()
 }
 
-fn told(applier: &mut Applier<&'static str>) -> Vec<String> {
+fn reported(applier: &mut Applier<&'static str>) -> Vec<String> {
     applier.take_news().iter().map(|news| format!("{news:?}")).collect()
 }
 
@@ -55,17 +55,17 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
 
     assert!(applier.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
     assert!(applier.is_quarantined() && !applier.is_at_rest());
-    assert_eq!(told(&mut applier), ["Quarantined(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert_eq!(reported(&mut applier), ["Quarantined(\"a bit turned over\")", "Node(StoreBroken)"]);
     assert!(applier.admit(Task::Entries(vec![put(3), put(4)])).is_none(), "it waits for the other store");
     assert!(applier.admit(Task::InTurn("a backup")).is_none());
     assert!(matches!(applier.admit(Task::AtOnce("a snapshot")), Some(Step::Own("a snapshot"))));
     assert!(applier.admit(Task::BuildSnapshot).is_none());
-    assert_eq!(told(&mut applier), ["Node(SnapshotBuilt(None))"]);
+    assert_eq!(reported(&mut applier), ["Node(SnapshotBuilt(None))"]);
     assert!(applier.admit(Task::GiveUpRepair).is_none());
-    assert_eq!(told(&mut applier), ["NobodyToRepair"]);
+    assert_eq!(reported(&mut applier), ["NobodyToRepair"]);
     assert!(applier.next_entry().is_none());
 
-    // Another member's store, which has applied one of those that wait.
+    // The replacement store has already applied entry 3, the first of the two held entries.
     let mut other = self::applier(3);
     other.admit(Task::Entries(vec![put(1), put(2), put(3)]));
     apply_all(&mut other);
@@ -73,14 +73,14 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
     applier.installed(SnapshotPoint { index: 3, term: 1, conf_state: ConfState::default() });
     assert_eq!((apply_all(&mut applier), keys(&applier)), (Some(4), 4));
     assert!(applier.is_at_rest());
-    assert_eq!(told(&mut applier)[1..], ["Replaced(3)", "Node(OwnAlarm { stands: false })"]);
+    assert_eq!(reported(&mut applier)[1..], ["Replaced(3)", "Node(OwnAlarm { stands: false })"]);
 }
 
 #[test]
 fn a_member_alone_goes_on_with_what_can_be_read() {
     let mut applier = applier(1);
     assert!(applier.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
-    assert_eq!(told(&mut applier), ["BrokenAlone(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert_eq!(reported(&mut applier), ["BrokenAlone(\"a bit turned over\")", "Node(StoreBroken)"]);
     assert!(matches!(applier.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
     assert_eq!(apply_all(&mut applier), Some(1));
 }

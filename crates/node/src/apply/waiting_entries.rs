@@ -1,26 +1,26 @@
-//! Committed entries that a store must not apply, because it is not to be trusted, kept for the one that replaces it.
+//! Holds the committed entries that arrive while the store is in quarantine, until a replacement store can apply them.
 //!
-//! Owns their order and their bound. Invariant: no entry behind the last one that was applied is lost or reordered.
+//! No entry after the last applied one is lost or reordered. The total size of the entries is bounded.
 
 use crate::api::{CommittedEntry, Payload};
 use std::collections::VecDeque;
 
-/// Bytes of entries held at the most. The log in memory shares them.
+/// Maximum total size of the held entries, in bytes. They share their data with the log in memory.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
-/// The entries.
+/// The held entries, in log order.
 #[derive(Debug, Default)]
 pub(super) struct WaitingEntries {
     entries: VecDeque<CommittedEntry>,
     bytes: usize,
 }
 
-/// More than [`HELD_BYTES_MAX`]: the repair takes too long, and the process must begin anew from its log.
+/// The held entries exceed [`HELD_BYTES_MAX`]. The repair takes too long, and the process must restart from its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooMany;
 
 impl WaitingEntries {
-    /// Keeps entries, which follow those that are here.
+    /// Appends entries after those that are already held.
     pub(super) fn hold(&mut self, entries: impl IntoIterator<Item = CommittedEntry>) -> Result<(), TooMany> {
         for entry in entries {
             self.bytes += match &entry.payload {
@@ -32,7 +32,7 @@ impl WaitingEntries {
         if self.bytes > HELD_BYTES_MAX { Err(TooMany) } else { Ok(()) }
     }
 
-    /// Gives back what lies behind `index`, which is all that the new store holds.
+    /// Returns the entries after `index`, which is the last entry that the replacement store contains.
     pub(super) fn release(self, index: u64) -> impl Iterator<Item = CommittedEntry> {
         self.entries.into_iter().filter(move |entry| entry.index > index)
     }

@@ -1,7 +1,8 @@
-//! Between raft's types and ours, and what is checked at that border.
+//! Converts between the types of the `raft` crate and ours, and validates messages on the way.
 //!
-//! Raft's own decoder never sees bytes from the network: messages arrive as ours, are checked here, and only then become
-//! raft's. Invariant: an append whose entries do not follow its own position passes in neither direction.
+//! Raft's own decoder never sees bytes from the network. A message is decoded into our type, checked here, and only
+//! then converted to Raft's type. An append whose entries do not directly follow its `index` and `log_term` is dropped,
+//! whether it is incoming or outgoing.
 
 use crate::api::SnapshotPoint;
 use bytes::Bytes;
@@ -14,10 +15,10 @@ use raft::eraftpb::{
     Snapshot, SnapshotMetadata,
 };
 
-/// Entries of one append message together at the most, bytes.
+/// Maximum total size of the entries in one append message, in bytes.
 pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
-/// The numbers of the message types on the wire are raft's own.
+/// The message types that members exchange. The wire format uses Raft's own numbers for them.
 const MESSAGE_TYPES: [MessageType; 12] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -33,7 +34,7 @@ const MESSAGE_TYPES: [MessageType; 12] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-/// Members in ascending order, since raft's own order differs from member to member.
+/// Converts Raft's configuration to ours. Sorts the ids, because Raft's order differs from member to member.
 pub(crate) fn conf_state_from_raft(conf_state: &raft::eraftpb::ConfState) -> ConfState {
     let sorted = |ids: &[u64]| {
         let mut ids = ids.to_vec();
@@ -49,27 +50,27 @@ pub(crate) fn conf_state_from_raft(conf_state: &raft::eraftpb::ConfState) -> Con
     }
 }
 
-/// The same, for raft.
+/// Converts our configuration to Raft's.
 pub(crate) fn conf_state_to_raft(conf_state: &ConfState) -> raft::eraftpb::ConfState {
     let ConfState { voters, learners, voters_outgoing, learners_next, auto_leave } = conf_state.clone();
     raft::eraftpb::ConfState { voters, learners, voters_outgoing, learners_next, auto_leave, ..Default::default() }
 }
 
-/// The position of raft's snapshot.
+/// Returns the index, term and configuration of a Raft snapshot.
 pub(crate) fn snapshot_from_raft(snapshot: &Snapshot) -> SnapshotPoint {
     let metadata = snapshot.get_metadata();
     let conf_state = conf_state_from_raft(metadata.get_conf_state());
     SnapshotPoint { index: metadata.index, term: metadata.term, conf_state }
 }
 
-/// Raft's snapshot at a position. It has no data: the store travels beside it.
+/// Builds a Raft snapshot for `point`. The snapshot has no data, because the store's files are streamed separately.
 pub(crate) fn snapshot_to_raft(point: &SnapshotPoint) -> Snapshot {
     let conf_state = Some(conf_state_to_raft(&point.conf_state)).into();
     let metadata = SnapshotMetadata { index: point.index, term: point.term, conf_state, ..Default::default() };
     Snapshot { metadata: Some(metadata).into(), ..Default::default() }
 }
 
-/// An entry for the log and the wire; shares the data.
+/// Converts a Raft entry to the type that the write-ahead log and the network use. The data is shared, not copied.
 pub(crate) fn entry_from_raft(entry: &Entry) -> LogEntry {
     LogEntry {
         entry_type: entry.entry_type as u32,
@@ -80,7 +81,7 @@ pub(crate) fn entry_from_raft(entry: &Entry) -> LogEntry {
     }
 }
 
-/// An entry for raft; `None` when its kind is not one that members write.
+/// Converts an entry to Raft's type. Returns `None` for an entry type that members never write.
 pub(crate) fn entry_to_raft(entry: &LogEntry) -> Option<Entry> {
     let LogEntry { entry_type, term, index, data, context } = entry.clone();
     let entry_type = match entry_type {
@@ -91,7 +92,8 @@ pub(crate) fn entry_to_raft(entry: &LogEntry) -> Option<Entry> {
     Some(Entry { entry_type, term, index, data, context, ..Default::default() })
 }
 
-/// Whether the entries follow `index` and `log_term` one by one, with terms that never fall.
+/// Returns whether `entries` (pairs of index and term) follow `index` and `log_term` with consecutive indexes and terms
+/// that never decrease.
 fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (u64, u64)> + 'a) -> bool {
     let mut previous = (index, log_term);
     for (index, term) in entries {
@@ -103,9 +105,11 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
     true
 }
 
-/// Turns raft's message into ours, large appends into several. An append whose entries do not follow its position is
-/// dropped: raft's batching can glue entries to an earlier empty append after the receiver's position was corrected, and
-/// a receiver that took it would acknowledge entries that it lacks. Dropping is safe, since any message may get lost.
+/// Converts a Raft message to ours and pushes it to `out`. A large append is split into several messages.
+///
+/// An append whose entries do not follow its `index` is dropped. Raft's batching produces such an append when it adds
+/// entries to a queued empty append after the follower's next index was corrected. A follower that accepted the append
+/// would acknowledge entries that it lacks. Dropping is safe, because Raft tolerates lost messages.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
     let mut converted = RaftMessage {
@@ -126,6 +130,7 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
         priority: message.priority,
         report: None,
     };
+
     if message.msg_type != MessageType::MsgAppend {
         converted.entries = entries.iter().map(entry_from_raft).collect();
         out.push(converted);
@@ -134,6 +139,8 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
     if !entries_follow(message.index, message.log_term, entries.iter().map(|entry| (entry.index, entry.term))) {
         return;
     }
+
+    // Split the append. Each part continues after the last entry of the previous part.
     let mut bytes = 0;
     for entry in &entries {
         let size = entry.data.len() + entry.context.len();
@@ -151,10 +158,12 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
     out.push(converted);
 }
 
-/// Checks a message from the network and turns it into raft's; `None` when no member sends such.
+/// Validates a message from the network and converts it to Raft's type. Returns `None` for a message that no correct
+/// member would send.
 pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     let message_type = *MESSAGE_TYPES.iter().find(|known| **known as u32 == message.message_type)?;
-    // Raft takes a message of term 0 for one of its own; a question for the read index has none.
+    // Raft treats a message with term 0 as local. A read-index request is the only message between members that has no
+    // term.
     if (message_type == MessageType::MsgReadIndex) != (message.term == 0) {
         return None;
     }
@@ -172,6 +181,7 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     if (message_type == MessageType::MsgSnapshot) != message.snapshot.is_some() {
         return None;
     }
+
     let entries = message.entries.iter().map(entry_to_raft).collect::<Option<Vec<Entry>>>()?;
     let snapshot = match message.snapshot {
         Some(SnapshotMeta { index: 0, .. }) => return None,
@@ -197,7 +207,8 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     })
 }
 
-/// Raft's change of members as it stands in an entry. Decoded by prost, since entries come from the network.
+/// Raft's `ConfChangeV2` as it is encoded in an entry. It is decoded with prost instead of Raft's decoder, because
+/// entries come from the network.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MembersEntry {
     #[prost(uint32, tag = "1")]
@@ -208,7 +219,7 @@ pub(crate) struct MembersEntry {
     pub(crate) context: Bytes,
 }
 
-/// One step of it: 0 makes a voter, 1 removes, 2 makes a learner.
+/// One step of a membership change. `change_type` 0 adds a voter, 1 removes a member, and 2 adds a learner.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MembersStep {
     #[prost(uint32, tag = "1")]
@@ -217,13 +228,14 @@ pub(crate) struct MembersStep {
     pub(crate) node_id: u64,
 }
 
-/// What it nests: steps, and the command that its context holds.
+/// The messages nested in a [`MembersEntry`]: its steps, and the command in its context.
 static MEMBERS_ENTRY: MessageShape = MessageShape {
     full_name: "an entry's change of members",
     holds: &[None, None, Some(&FLAT), Some(&QUORATEPB_COMMAND)],
 };
 
-/// Looks at what the entries of an append hold. To raft that is bytes; it is decoded where it is applied, by all members alike.
+/// Checks the structure and nesting depth of the entries in an append. Raft treats them as opaque bytes, but every
+/// member decodes them when it applies them.
 pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
     if message.message_type != MessageType::MsgAppend as u32 {
         return Ok(());
@@ -235,7 +247,8 @@ pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
     })
 }
 
-/// Decodes an entry's change of members; `None` when it is none that members write.
+/// Decodes a membership change entry into Raft's change and the encoded command. Returns `None` for data that members
+/// never write.
 pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
     let entry = MembersEntry::decode(data).ok()?;
     let transition = match entry.transition {
@@ -244,6 +257,7 @@ pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
         2 => ConfChangeTransition::Explicit,
         _ => return None,
     };
+
     let mut steps = Vec::with_capacity(entry.changes.len());
     for step in &entry.changes {
         let change_type = match step.change_type {

@@ -1,8 +1,7 @@
-//! The newest part of the log, in memory: what raft reads and what is sent to followers that lag.
+//! The newest part of the log, kept in memory. Raft reads entries from here, also for followers that lag.
 //!
-//! Owns entries from just behind `start` to the last one, durable or not. Nothing is ever read back from the disk: a
-//! follower that needs older entries gets a snapshot. Invariant: every entry that is not applied is here, and the term of
-//! the entry before the first one is known.
+//! Raft never reads entries back from the disk: a follower that needs older entries gets a snapshot. The memory holds
+//! every entry that is not applied yet, durable or not, and the term of the entry before the first one is always known.
 
 use crate::api::{HardState, SnapshotPoint};
 use crate::consensus::convert::{conf_state_to_raft, snapshot_to_raft};
@@ -12,40 +11,43 @@ use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-/// What an entry costs in memory beside its data, bytes.
+/// Memory that an entry takes in addition to its data, in bytes.
 pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 160;
 
-/// The log's part in memory.
+/// The part of the log that is in memory. It implements Raft's `Storage`.
 pub(crate) struct MemoryLog {
-    /// Raft's state at start; read once.
+    /// Raft's state at startup. Raft reads it once.
     initial: (HardState, ConfState),
-    /// Index and term of the entry before the first one here.
-    start: (u64, u64),
+    /// Index of the entry just before `entries`.
+    start_index: u64,
+    /// Term of the entry at `start_index`.
+    start_term: u64,
     entries: VecDeque<Entry>,
-    /// The last applied index; entries up to it may be dropped.
+    /// Index of the last applied entry. Entries up to this index may be dropped.
     applied: u64,
-    /// Cost of the entries up to `applied`.
+    /// Memory that the entries up to `applied` take, in bytes.
     applied_bytes: usize,
     /// The newest snapshot that can be sent.
     snapshot: Option<SnapshotPoint>,
-    /// Somebody needs a snapshot newer than the one here.
+    /// Whether a follower needs a newer snapshot than `snapshot`.
     snapshot_wanted: Cell<bool>,
 }
 
 impl MemoryLog {
-    /// A log that begins behind `start` (index and term).
+    /// Creates a log whose `entries` follow the entry with `start_index` and `start_term`.
     pub(crate) fn new(
         hard_state: HardState,
         conf_state: ConfState,
-        start: (u64, u64),
+        (start_index, start_term): (u64, u64),
         entries: VecDeque<Entry>,
         applied: u64,
     ) -> Self {
         let mut log = Self {
             initial: (hard_state, conf_state),
-            start,
+            start_index,
+            start_term,
             entries,
-            applied: start.0,
+            applied: start_index,
             applied_bytes: 0,
             snapshot: None,
             snapshot_wanted: Cell::new(false),
@@ -54,17 +56,17 @@ impl MemoryLog {
         log
     }
 
-    /// The first index that can be read.
+    /// Returns the index of the first entry that can be read.
     pub(crate) fn first(&self) -> u64 {
-        self.start.0 + 1
+        self.start_index + 1
     }
 
-    /// The last index.
+    /// Returns the index of the last entry.
     pub(crate) fn last(&self) -> u64 {
-        self.start.0 + self.entries.len() as u64
+        self.start_index + self.entries.len() as u64
     }
 
-    /// Adds entries behind those here; the first one's index cuts off what is there from it on.
+    /// Appends entries. They replace all existing entries from the index of the first new entry on.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.applied, "entry {} would replace an applied one", first.index);
@@ -73,15 +75,16 @@ impl MemoryLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Forgets everything: the store holds all up to the snapshot's position.
+    /// Drops all entries and restarts the log after a snapshot at `index` and `term`.
     pub(crate) fn reset(&mut self, index: u64, term: u64) {
         self.entries.clear();
-        self.start = (index, term);
+        self.start_index = index;
+        self.start_term = term;
         self.applied = index;
         self.applied_bytes = 0;
     }
 
-    /// The store applied everything up to `index`.
+    /// Records that the store has applied all entries up to `index`.
     pub(crate) fn set_applied(&mut self, index: u64) {
         while self.applied < index {
             self.applied += 1;
@@ -90,12 +93,14 @@ impl MemoryLog {
         }
     }
 
-    /// Drops the oldest applied entries until those that stay cost at most `bytes_max`, but none behind `keep_behind`.
-    pub(crate) fn trim(&mut self, bytes_max: usize, keep_behind: u64) {
-        while self.applied_bytes > bytes_max && self.start.0 < self.applied && self.start.0 < keep_behind {
+    /// Drops the oldest applied entries until the remaining applied entries take at most `bytes_max`. Never drops an
+    /// entry after the index `keep_after`.
+    pub(crate) fn trim(&mut self, bytes_max: usize, keep_after: u64) {
+        while self.applied_bytes > bytes_max && self.start_index < self.applied && self.start_index < keep_after {
             let Some(entry) = self.entries.pop_front() else { break };
             self.applied_bytes -= entry_bytes(&entry);
-            self.start = (entry.index, entry.term);
+            self.start_index = entry.index;
+            self.start_term = entry.term;
         }
     }
 
@@ -105,12 +110,12 @@ impl MemoryLog {
         self.snapshot = Some(point);
     }
 
-    /// No follower is offered the snapshot at `index` any more.
+    /// Stops offering the snapshot at `index`.
     pub(crate) fn withdraw_snapshot(&mut self, index: u64) {
         self.snapshot.take_if(|point| point.index == index);
     }
 
-    /// Whether a follower waits for a snapshot newer than the offered one. Asking forgets it.
+    /// Returns whether a follower needs a newer snapshot than the offered one, and clears that flag.
     pub(crate) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }
@@ -138,6 +143,7 @@ impl Storage for MemoryLog {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         assert!(high <= self.last() + 1, "entries up to {high} asked for, the last one is {}", self.last());
+
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         let mut found = Vec::new();
         let mut bytes = 0u64;
@@ -153,10 +159,10 @@ impl Storage for MemoryLog {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        if index == self.start.0 {
-            return Ok(self.start.1);
+        if index == self.start_index {
+            return Ok(self.start_term);
         }
-        if index < self.start.0 {
+        if index < self.start_index {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         match self.entries.get((index - self.first()) as usize) {
@@ -174,13 +180,13 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A member that came after the snapshot was made would not find itself in it, and refuse it.
+        // A member that joined after the snapshot was built is missing from its configuration, and would refuse it.
         let names_receiver = |point: &SnapshotPoint| {
             let ConfState { voters, learners, voters_outgoing, .. } = &point.conf_state;
             [voters, learners, voters_outgoing].iter().any(|list| list.contains(&to))
         };
         match &self.snapshot {
-            Some(point) if point.index >= request_index && point.index >= self.start.0 && names_receiver(point) => {
+            Some(point) if point.index >= request_index && point.index >= self.start_index && names_receiver(point) => {
                 Ok(snapshot_to_raft(point))
             }
             _ => {

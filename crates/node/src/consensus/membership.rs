@@ -1,12 +1,12 @@
-//! Changes of members: their entries, and what a committed one does to raft's configuration and to the table.
+//! Membership changes: proposes their entries, and applies committed ones to Raft's configuration and the member table.
 //!
-//! Owns the table of members behind the last entry that was handed out. Invariants: raft's configuration and the table
-//! change by the same entry, the same way on every member; one change is under way at a time.
+//! The configuration and the table always change with the same entry, and in the same way on every member. Only one
+//! change is in progress at a time.
 //!
-//! A change of one voter is a single step. Replacing a voter takes two of them, and goes through a joint configuration: the
-//! entry that begins it asks for majorities of the old voters and of the new ones from then on, and a second one, which
-//! whoever leads proposes as soon as the first is applied, leaves the new voters alone. At no moment is there a quorum
-//! that does not overlap with the one before.
+//! Adding or removing one voter is a single step. Replacing a voter takes two steps and uses joint consensus. After the
+//! first entry, decisions need a majority of the old voters and a majority of the new voters. As soon as that entry is
+//! applied, the current leader proposes a second entry, after which the new voters decide alone. So every quorum
+//! overlaps with the quorums of the previous configuration.
 
 use super::Consensus;
 use super::convert::{MembersEntry, MembersStep, conf_state_from_raft, members_from_entry};
@@ -20,25 +20,25 @@ use quorate_store::members::{Membership, decode_change};
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
-/// Raft's numbers of the ways into a change: a single step when there is one only, or a joint configuration that stays until
-/// an entry without steps ends it.
+/// Raft's `ConfChangeTransition::Auto`: a change with one step takes effect directly.
 const SINGLE_STEP: u32 = 0;
+/// Raft's `ConfChangeTransition::Explicit`: the joint configuration lasts until an entry without steps ends it.
 const UNTIL_LEFT: u32 = 2;
 
-/// Whether a change is under way that takes two entries.
+/// Whether the configuration is joint, and what the change means for this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Joint {
-    /// No.
+    /// The configuration is not joint.
     #[default]
     No,
-    /// Yes, and this member has a vote afterwards.
+    /// The configuration is joint, and this member is a voter in the new half.
     Stays,
-    /// Yes, and this member has none afterwards.
+    /// The configuration is joint, and this member is not a voter in the new half.
     Goes,
 }
 
 impl Joint {
-    /// What a configuration means for a member.
+    /// Returns the state of the member `id` in this configuration.
     pub(super) fn of(conf_state: &ConfState, id: u64) -> Self {
         match conf_state.voters_outgoing.is_empty() {
             true => Self::No,
@@ -49,8 +49,9 @@ impl Joint {
 }
 
 impl Consensus {
-    /// Appends a change of members, if this member leads and no other change is on its way. `false`: nothing happened.
-    /// Several steps take effect together, by way of a joint configuration. `context`: the encoded command that asks for it.
+    /// Appends a membership change. Returns `false` and does nothing if this member does not lead or another change is
+    /// in progress. Several steps take effect together through a joint configuration. `context` is the encoded command
+    /// that requested the change.
     pub(crate) fn propose_change(&mut self, steps: Vec<MembersStep>, context: Bytes) -> bool {
         let transition = if steps.len() > 1 { UNTIL_LEFT } else { SINGLE_STEP };
         self.can_change_members()
@@ -58,7 +59,7 @@ impl Consensus {
             && self.append_change(MembersEntry { transition, changes: steps, context })
     }
 
-    /// Appends the end of a joint configuration. `false`: nothing happened.
+    /// Appends the entry that ends a joint configuration. Returns `false` if nothing was appended.
     pub(crate) fn propose_leave(&mut self) -> bool {
         self.can_change_members() && self.joint == Joint::Stays && self.append_change(MembersEntry::default())
     }
@@ -68,37 +69,39 @@ impl Consensus {
         self.propose_entry(Entry { entry_type: EntryType::EntryConfChangeV2, data, ..Default::default() })
     }
 
-    /// Whether a joint configuration is to be left, as of the last entry that was handed out.
+    /// Returns whether the configuration is joint, as of the last entry that was handed to the apply loop.
     pub(crate) fn joint(&self) -> Joint {
         self.joint
     }
 
-    /// Whether a change of members would be appended: this member leads, knows what is committed, and has applied every
-    /// earlier change. Raft would turn a change that comes too soon into nothing.
+    /// Returns whether this member can append a membership change: it leads, has committed an entry in its term, and
+    /// has applied every earlier change. Raft would replace a premature change with an empty entry.
     pub(crate) fn can_change_members(&self) -> bool {
         self.can_propose() && self.committed_in_term() && !self.raw.raft.has_pending_conf()
     }
 
-    /// The members behind the last entry that was handed out.
+    /// Returns the member table as of the last entry that was handed to the apply loop.
     pub(crate) fn members(&self) -> &Membership {
         &self.members
     }
 
-    /// The store became a snapshot with these members.
+    /// Replaces the member table after the store has installed a snapshot.
     pub(crate) fn set_members(&mut self, members: Membership) {
         self.members = members;
     }
 
-    /// Judges a committed change, on every member alike, and lets raft and the table of members follow it.
+    /// Checks a committed membership change and, if it is valid, applies it to Raft's configuration and the member
+    /// table. Every member reaches the same verdict.
     pub(super) fn members_payload(&mut self, data: Bytes) -> Payload {
         let Some((steps, change)) = members_from_entry(data) else { return Payload::Empty };
         let (_, wanted) = decode_change(change.clone());
+
         let verdict = match &wanted {
             Some(wanted) => self.members.check(wanted).and_then(|()| {
                 if wanted.action() == Action::Update {
                     return Ok(self.raw.raft.prs().conf().to_conf_state());
                 }
-                // The rules above let nothing through that raft refuses, but for a configuration without voters.
+                // After `check` has passed, Raft refuses only a configuration without voters.
                 self.raw.apply_conf_change(&steps).map_err(|_| Error::NotEnoughStartedMembers)
             }),
             None => match self.raw.apply_conf_change(&steps) {
@@ -106,6 +109,7 @@ impl Consensus {
                 Err(_) => return Payload::Empty,
             },
         };
+
         let verdict = verdict.map(|conf_state| conf_state_from_raft(&conf_state));
         if let Ok(conf_state) = &verdict {
             self.members.apply(wanted.as_ref(), conf_state);
@@ -115,8 +119,9 @@ impl Consensus {
         Payload::Members { verdict, change }
     }
 
-    /// Raft counts on a leader's or candidate's own progress. A leader that was elected with its own removal in the log
-    /// has none from here on.
+    /// Steps down if this member leads or campaigns but is not in the configuration. That happens to a leader that was
+    /// elected with its own removal in the log. Raft expects every leader and candidate to have a progress record, and
+    /// a removed member has none.
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower && raft.prs().get(self.id).is_none() {
@@ -125,7 +130,7 @@ impl Consensus {
         }
     }
 
-    /// Whether this member is a learner, as far as it knows.
+    /// Returns whether this member is a learner according to its own member table.
     pub(crate) fn is_learner(&self) -> bool {
         self.members.get(self.id).is_some_and(|member| member.is_learner)
     }

@@ -1,19 +1,23 @@
-//! Keeps a large append from being sent again while it is still on its way.
+//! Keeps the leader from resending a large append while the first copy is still in flight.
 //!
-//! While raft probes a follower, it repeats the same append for each reply to a heartbeat. On a slow line the copies would take many
-//! times as long as the original, so they are held back with exponential back-off.
+//! While Raft probes a follower, it repeats the same append for each heartbeat reply. On a slow link the copies would
+//! take many times as long as the original, so they are suppressed with exponential back-off.
 
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeMap;
 
-/// Smaller appends are repeated freely, bytes.
+/// Appends up to this size in bytes are never suppressed.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The newest large append to one follower.
 struct Sent {
-    /// Its term, and the index that it follows.
-    position: (u64, u64),
+    /// The leader's term when it sent the append.
+    term: u64,
+    /// Index of the entry just before the appended entries.
+    index: u64,
+    /// Ticks until the append may be repeated.
     ticks_left: usize,
+    /// Full length of the current pause. It doubles with each repetition.
     pause_ticks: usize,
 }
 
@@ -22,19 +26,20 @@ struct Sent {
 pub(super) struct Repeats(BTreeMap<u64, Sent>);
 
 impl Repeats {
-    /// Whether an append may go out now. `pause_ticks`: the first pause.
+    /// Returns whether an append may be sent, and if so starts the next pause. `pause_ticks` is the length of the first
+    /// pause.
     pub(super) fn allows(&mut self, append: &RaftMessage, pause_ticks: usize) -> bool {
         if append.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= SMALL_BYTES_MAX {
             return true;
         }
 
-        let position = (append.term, append.index);
-        let pause_ticks = match self.0.get(&append.to).filter(|sent| sent.position == position) {
+        let is_same = |sent: &&Sent| sent.term == append.term && sent.index == append.index;
+        let pause_ticks = match self.0.get(&append.to).filter(is_same) {
             Some(sent) if sent.ticks_left > 0 => return false,
             Some(sent) => (2 * sent.pause_ticks).min(16 * pause_ticks),
             None => pause_ticks,
         };
-        self.0.insert(append.to, Sent { position, ticks_left: pause_ticks, pause_ticks });
+        self.0.insert(append.to, Sent { term: append.term, index: append.index, ticks_left: pause_ticks, pause_ticks });
         true
     }
 
@@ -44,7 +49,7 @@ impl Repeats {
         }
     }
 
-    /// The appends that were on their way to this follower have arrived or are lost.
+    /// Ends the back-off for a follower, because the appends in flight to it have arrived or are lost.
     pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

@@ -1,6 +1,6 @@
-//! A few nodes, with a network, disks and stores that do nothing on their own: a test says what happens, step by step.
+//! A model cluster for tests. Its network, disks and stores do nothing on their own: the test triggers every step.
 //!
-//! The disk keeps what was persisted and forgets the rest at a crash; the store is a list of command ids and leases.
+//! A model disk keeps persisted writes and loses the rest in a crash. A model store records command ids and leases.
 
 use crate::api::{CommittedEntry, Effect, HardState, Input, NodeConfig, Payload, Persist, Refusal, SnapshotPoint};
 use crate::node::Node;
@@ -19,7 +19,7 @@ use quorate_store::outcome::LeaseChange;
 use quorate_store::store::Position;
 use std::collections::{BTreeMap, VecDeque};
 
-/// A put with this id; its value has `value_bytes`.
+/// Returns a put with this command id and a value of `value_bytes` bytes.
 pub(super) fn put(id: u64, value_bytes: usize) -> Command {
     let request =
         PutRequest { key: format!("key{id}").into(), value: vec![b'v'; value_bytes].into(), ..Default::default() };
@@ -52,7 +52,7 @@ pub(super) fn member(id: u64, is_learner: bool) -> Member {
     Member { id, peer_ur_ls: vec![format!("http://m{id}:2380")], is_learner, ..Member::default() }
 }
 
-/// A change of members with this command id.
+/// Returns a membership change with this command id.
 pub(super) fn change(id: u64, action: Action, member: Member, auto_promote: bool) -> Command {
     let change = MemberChange {
         member: Some(member),
@@ -64,7 +64,7 @@ pub(super) fn change(id: u64, action: Action, member: Member, auto_promote: bool
     Command { id, operation: Some(Operation::MemberChange(change)), caller: None, allowance: None }
 }
 
-/// The same change, in which a voter's place is taken.
+/// Makes a membership change replace `voter`.
 pub(super) fn replacing(mut command: Command, voter: u64) -> Command {
     let Some(Operation::MemberChange(change)) = &mut command.operation else { panic!("no change of members") };
     change.replaces = voter;
@@ -89,7 +89,7 @@ pub(super) fn config(id: u64) -> NodeConfig {
     }
 }
 
-/// What a store has come to.
+/// The state of a model store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ModelStore {
     pub(super) index: u64,
@@ -97,9 +97,9 @@ pub(super) struct ModelStore {
     pub(super) conf_state: ConfState,
     /// Ids of the applied commands, in order.
     pub(super) ids: Vec<u64>,
-    /// Granted seconds and renewals.
+    /// The TTL in seconds and the renewal counter of each lease, by lease id.
     pub(super) leases: BTreeMap<i64, (i64, u64)>,
-    /// What expiries came to: lease and whether it ended.
+    /// The lease id of each applied expiry, and whether the expiry ended the lease.
     pub(super) expiries: Vec<(i64, bool)>,
     pub(super) members: Membership,
     lease_count: u64,
@@ -199,7 +199,7 @@ impl ModelStore {
     }
 }
 
-/// What a disk keeps of a log.
+/// The durable part of a member's log.
 #[derive(Clone, Default)]
 pub(super) struct ModelLog {
     hard_state: HardState,
@@ -234,7 +234,7 @@ impl ModelLog {
     }
 }
 
-/// One member and what surrounds it.
+/// One member: its node, disk and store, and the work that is pending for them.
 pub(super) struct Machine {
     pub(super) config: NodeConfig,
     pub(super) node: Option<Node>,
@@ -242,7 +242,7 @@ pub(super) struct Machine {
     pub(super) persists: VecDeque<Persist>,
     pub(super) applies: VecDeque<Vec<CommittedEntry>>,
     pub(super) store: ModelStore,
-    /// What a crash leaves of the store.
+    /// The state of the store that survives a crash.
     pub(super) checkpoint: ModelStore,
     pub(super) arrived: Option<ModelStore>,
     pub(super) built: Option<ModelStore>,
@@ -252,28 +252,28 @@ pub(super) struct Machine {
     pub(super) reads_failed: Vec<u64>,
     pub(super) refused: Vec<(u64, Refusal)>,
     pub(super) lease_replies: BTreeMap<u64, Option<u64>>,
-    /// The feature level with which it starts.
+    /// The feature level with which the member starts.
     pub(super) level: FeatureLevel,
 }
 
-/// Something on the wire.
+/// A message or a snapshot in transit.
 #[derive(Clone)]
 pub(super) enum Letter {
     Peer(PeerMessage),
     Snapshot(RaftMessage, Box<ModelStore>),
 }
 
-/// The world.
+/// All members, the network between them, and the clock.
 pub(super) struct Cluster {
     pub(super) now_ms: u64,
     pub(super) members: BTreeMap<u64, Machine>,
-    /// From, to, what.
+    /// The letters in transit, as (sender, receiver, letter).
     pub(super) wire: Vec<(u64, u64, Letter)>,
-    /// Taken off the wire for a while.
+    /// Letters that the test has delayed by taking them off the wire.
     pub(super) held: Vec<(u64, u64, Letter)>,
-    /// Messages between these are lost.
+    /// The (sender, receiver) pairs whose messages are lost.
     pub(super) cut: Vec<(u64, u64)>,
-    /// What happened, in words, since it was last taken.
+    /// One line of text for each effect since the test last cleared this list.
     pub(super) notes: Vec<String>,
 }
 
@@ -334,7 +334,7 @@ impl Cluster {
         self.members.iter().filter(|(_, member)| member.node.is_some()).map(|(&id, _)| id).collect()
     }
 
-    /// Starts a member from what its disk has.
+    /// Starts a member from the contents of its disk.
     pub(super) fn start(&mut self, id: u64) {
         let now_ms = self.now_ms;
         let member = self.member(id);
@@ -360,7 +360,7 @@ impl Cluster {
         self.collect(id);
     }
 
-    /// Takes a member's power away: what is not durable is lost.
+    /// Simulates a power cut on a member, which loses everything that is not durable.
     pub(super) fn crash(&mut self, id: u64) {
         let member = self.member(id);
         member.node = None;
@@ -374,7 +374,7 @@ impl Cluster {
         member.built = None;
     }
 
-    /// Gives a member an input and takes its effects.
+    /// Passes an input to a member and collects the effects.
     pub(super) fn input(&mut self, id: u64, input: Input) {
         let now_ms = self.now_ms;
         if let Some(node) = &mut self.member(id).node {
@@ -424,13 +424,13 @@ impl Cluster {
         }
     }
 
-    /// Delivers a letter of the wire.
+    /// Delivers the letter at `position` on the wire.
     pub(super) fn deliver(&mut self, position: usize) {
         let (from, to, letter) = self.wire.remove(position);
         self.hand_over(from, to, letter);
     }
 
-    /// Takes the letters between two members off the wire.
+    /// Moves the letters from `from` to `to` off the wire and into `held`.
     pub(super) fn hold(&mut self, from: u64, to: u64) {
         let (held, wire) =
             std::mem::take(&mut self.wire).into_iter().partition(|letter| (letter.0, letter.1) == (from, to));
@@ -438,7 +438,7 @@ impl Cluster {
         self.held = held;
     }
 
-    /// Loses a letter of the wire. The sender of a snapshot notices.
+    /// Drops the letter at `position` on the wire. If it is a snapshot, the sender is notified of the failure.
     pub(super) fn lose(&mut self, position: usize) {
         let (from, to, letter) = self.wire.remove(position);
         if let Letter::Snapshot(..) = letter {
@@ -473,7 +473,7 @@ impl Cluster {
         true
     }
 
-    /// Lets a member's store apply what was handed to it first.
+    /// Applies the oldest pending batch of entries to a member's store.
     pub(super) fn apply_one(&mut self, id: u64) -> bool {
         let member = self.member(id);
         let Some(entries) = member.applies.pop_front() else { return false };
@@ -507,7 +507,7 @@ impl Cluster {
 
     pub(super) fn install_one(&mut self, id: u64) -> bool {
         let member = self.member(id);
-        // The store applies what was handed out before, first.
+        // The store must apply all pending entries before it installs the snapshot.
         if member.install.is_none() || !member.applies.is_empty() {
             return false;
         }
@@ -522,7 +522,7 @@ impl Cluster {
         true
     }
 
-    /// Everything happens until nothing more does.
+    /// Delivers messages and runs all disk and store work until the cluster is idle.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut busy = false;
@@ -540,7 +540,7 @@ impl Cluster {
         panic!("it never comes to rest");
     }
 
-    /// One tick for everybody, and everything that follows.
+    /// Ticks every running member once, and lets the cluster settle.
     pub(super) fn tick_all(&mut self) {
         self.now_ms += 100;
         for id in self.running() {
@@ -549,7 +549,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Makes one member lead: the leader hands over to it, or it is the first one whose election timeout is over.
+    /// Makes `id` the leader, by a leadership transfer or by letting its election timeout expire first.
     pub(super) fn elect(&mut self, id: u64) {
         if let Some(leader) = self.leader() {
             self.input(leader, Input::TransferLeader { to: id });
@@ -563,7 +563,7 @@ impl Cluster {
             }
             self.now_ms += 100;
             self.input(id, Input::Tick);
-            // The others' promise to a lost leader runs out only when this member has asked for their votes.
+            // Keep the other members just short of their election timeout until this member has asked for their votes.
             let is_asked = had_leader && leader == 0;
             for other in self.running().into_iter().filter(|&other| other != id && (tick < 9 || is_asked)) {
                 self.input(other, Input::Tick);
@@ -578,7 +578,7 @@ impl Cluster {
     }
 }
 
-/// What kind of message it is, for filters.
+/// Returns whether a letter is a Raft message or a snapshot.
 pub(super) fn is_raft(letter: &Letter) -> bool {
     matches!(letter, Letter::Peer(PeerMessage { kind: Some(Kind::Raft(_)) }) | Letter::Snapshot(..))
 }

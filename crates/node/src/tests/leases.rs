@@ -1,4 +1,5 @@
-//! Renewals without the log: what later leaders know, and what goes on while disks stand still.
+//! Tests of lease renewals, which bypass the log: later leaders must learn of them, and they must work while disks
+//! hang.
 
 use super::cluster::{Cluster, change, grant, member, put, revoke};
 use super::standstill::{Part, settle_without, ticks_without};
@@ -7,10 +8,10 @@ use quorate_proto::quoratepb::LeaseRequest;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_store::feature_level::FeatureLevel;
 
-/// More than fit into one message here, so that every transfer has several pages.
+/// Number of leases. In tests, they do not fit into one message, so every transfer of deadlines takes several pages.
 const LEASES: i64 = 11;
 
-/// Member 1 leads, and the leases 1 to [`LEASES`] have 10 s.
+/// Returns a cluster that member 1 leads, with the leases 1 to [`LEASES`] granted for 10 s each.
 fn with_leases(voters: &[u64]) -> Cluster {
     let mut cluster = Cluster::new(voters, &[], |_| {});
     cluster.elect(1);
@@ -31,7 +32,7 @@ fn send(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> u64 {
     ticket
 }
 
-/// The reply to a request, if one comes while no time passes.
+/// Sends a request, and returns the reply if it arrives without any tick.
 fn ask(cluster: &mut Cluster, at: u64, id: i64, renews: bool) -> Option<Option<u64>> {
     let ticket = send(cluster, at, id, renews);
     cluster.settle();
@@ -47,7 +48,7 @@ fn isolate(cluster: &mut Cluster, ids: &[u64]) {
     cluster.cut = ids.iter().flat_map(|&id| all.iter().flat_map(move |&other| [(id, other), (other, id)])).collect();
 }
 
-/// The leader's process ends, and another member takes over.
+/// Crashes the leader `from`, and makes `to` the new leader.
 fn fail_over(cluster: &mut Cluster, from: u64, to: u64) {
     cluster.crash(from);
     cluster.cut.clear();
@@ -101,7 +102,7 @@ fn a_member_that_lost_its_memory_answers_for_the_worst_case() {
     isolate(&mut cluster, &[2]);
     assert_eq!(ask(&mut cluster, 1, 1, true), Some(Some(10_000)));
 
-    // Its store has not even reached the grant again when it is asked.
+    // Member 3 is asked for its deadlines before its store has reapplied the grant.
     cluster.crash(3);
     cluster.crash(1);
     cluster.start(3);
@@ -112,7 +113,8 @@ fn a_member_that_lost_its_memory_answers_for_the_worst_case() {
     assert!(cluster.member(2).lease_replies[&ticket] >= Some(9_600));
 }
 
-/// Each member is killed while it leads, and starts again. The leases of dead clients end when they would have.
+/// Each member is killed while it leads, and then restarts. The leases of dead clients still expire at their original
+/// deadlines.
 #[test]
 fn elections_and_restarts_give_no_new_ttl() {
     let mut cluster = with_leases(&[1, 2, 3]);
@@ -153,7 +155,8 @@ fn time_without_a_leader_does_not_count() {
     assert!((4_000..6_000).contains(&remaining_ms(&mut cluster, 3, 1)));
 }
 
-/// The new leader's store hangs before it has applied its first entry, so it renews nothing, and hands over in the end.
+/// The new leader's store hangs before it applies the first entry of the term. So that leader renews no lease, and
+/// eventually transfers leadership.
 #[test]
 fn time_under_a_leader_that_never_served_does_not_count() {
     let mut cluster = with_leases(&[1, 2, 3]);
@@ -220,7 +223,8 @@ fn a_lease_whose_expiry_is_proposed_is_not_renewed() {
     assert_eq!(cluster.member(1).lease_replies[&ticket], None);
 }
 
-/// The late renewals are repeated for as long as their callers wait, which is several times the leader's bound.
+/// Renewals of a lease whose expiry is already proposed are resent for as long as their callers wait. The copies add up
+/// to several times the leader's limit of waiting requests.
 #[test]
 fn late_renewals_in_a_stall_keep_no_other_lease_from_being_renewed() {
     let mut cluster = with_leases(&[1, 2, 3]);
@@ -237,7 +241,8 @@ fn late_renewals_in_a_stall_keep_no_other_lease_from_being_renewed() {
     assert_eq!(cluster.member(3).lease_replies.get(&ticket), Some(&Some(60_000)));
 }
 
-/// Members 1, 2 and 3 have the renewal. After two removals, 4 and 5 would be a quorum without them.
+/// Only members 1, 2 and 3 have the renewal. After 2 and 3 are removed, members 4 and 5 form a quorum, so they must get
+/// the renewal first.
 #[test]
 fn voters_change_only_while_their_quorum_has_every_renewal() {
     let mut cluster = with_leases(&[1, 2, 3, 4, 5]);
@@ -257,7 +262,8 @@ fn voters_change_only_while_their_quorum_has_every_renewal() {
     assert!(remaining_ms(&mut cluster, 4, 1) >= 9_000);
 }
 
-/// Its leader may run 0.2.0, and would never reply.
+/// Below the feature level for replicated renewals, a member computes the remaining TTL itself. Its leader may run
+/// release 0.2.0, which would never reply.
 #[test]
 fn below_the_level_a_member_tells_the_time_by_itself() {
     let mut cluster = with_leases(&[1, 2, 3]);

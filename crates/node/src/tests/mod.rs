@@ -1,4 +1,4 @@
-//! Whole nodes in a world that the test holds in its hand.
+//! Tests of whole nodes in a model cluster, where the test controls every message, write and tick.
 
 mod cluster;
 mod leases;

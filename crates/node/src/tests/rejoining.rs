@@ -1,4 +1,4 @@
-//! A member that is back without its data, beside a predecessor that answers after all.
+//! Tests a member that rejoins without its data, while the member that it is meant to replace still answers.
 
 use super::cluster::{Cluster, change, member, replacing};
 use super::scripts::add_member;
@@ -25,7 +25,7 @@ fn a_voter_keeps_its_place_for_as_long_as_it_answers() {
         add_member(&mut cluster, 4);
         assert_eq!(voters_after(&mut cluster, 50), [1, 2, 3]);
 
-        // A new leader has heard from nobody yet.
+        // A new leader has not heard from any member yet, and must not take that for silence.
         cluster.input(1, Input::TransferLeader { to: 2 });
         assert_eq!(voters_after(&mut cluster, 50), [1, 2, 3]);
 

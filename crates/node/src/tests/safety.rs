@@ -1,4 +1,4 @@
-//! Safety whatever the order: three members, messages lost, doubled and out of order, crashes in between.
+//! Randomized safety test: three members crash and restart while their messages are lost, duplicated and reordered.
 
 use super::cluster::{Cluster, Letter, grant, put, renew};
 use crate::api::Input;
@@ -6,10 +6,11 @@ use proptest::prelude::*;
 use quorate_testing::SeededRandom;
 use std::collections::BTreeSet;
 
-/// Steps of one run.
+/// Number of random steps in one run.
 const STEPS: usize = 1500;
 
-/// Compares all applied command lists: one is the beginning of the other, and no command is in one twice.
+/// Checks that each member's list of applied commands is a prefix of the longest list, and that no command was applied
+/// twice.
 fn check_prefixes(cluster: &Cluster) {
     let mut lists: Vec<&Vec<u64>> = cluster.members.values().map(|member| &member.store.ids).collect();
     lists.sort_by_key(|ids| ids.len());
@@ -31,7 +32,7 @@ fn run(seed: u64) {
     });
     let mut next_id = 1;
     let mut next_ticket = 1;
-    // Ticket, member, and the longest list that was applied anywhere when it came.
+    // For each read: its ticket, its member, and the most commands that any member had applied when the read began.
     let mut reads: Vec<(u64, u64, usize)> = Vec::new();
     let mut refused: BTreeSet<u64> = BTreeSet::new();
     for _ in 0..STEPS {
@@ -97,7 +98,7 @@ fn run(seed: u64) {
             }
         }
         check_prefixes(&cluster);
-        // Whoever may read sees all that was applied anywhere before the question.
+        // Reads are linearizable: a read sees every command that any member had applied before the read began.
         for (member, before) in cluster.members.values().zip(before) {
             for ticket in &member.reads_ready[before..] {
                 let (_, _, longest) = reads.iter().find(|read| read.0 == *ticket).expect("a ticket that was given");
@@ -107,7 +108,7 @@ fn run(seed: u64) {
         refused.extend(cluster.members.values().flat_map(|member| member.refused.iter().map(|(id, _)| *id)));
         cluster.notes.clear();
     }
-    // Afterwards nothing is lost any more, and they come to agree.
+    // Once the faults stop, all members must converge.
     for id in 1..=3 {
         if cluster.members[&id].node.is_none() {
             cluster.start(id);
@@ -132,10 +133,11 @@ fn run(seed: u64) {
     assert_eq!(cluster.members[&leader].store.ids.last(), Some(&last), "the cluster goes on working");
 }
 
-/// Runs that once went wrong.
+/// Repeats the seeds that have exposed bugs.
 #[test]
 fn members_agree_in_runs_that_once_failed() {
-    // A snapshot was installed, but not noted in the log before a crash: the log must begin anew before it goes on.
+    // A member crashes after it installed a snapshot, but before its log recorded the snapshot. On restart, the log
+    // must be reset to the snapshot before it takes new entries.
     run(3597271443299421015);
 }
 

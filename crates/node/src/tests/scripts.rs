@@ -1,7 +1,8 @@
-//! The golden scripts of `testdata/`: commands, and below each the effects that it must have.
+//! Runs the golden scripts in `testdata/`. A script lists commands, each followed by its expected effects.
 //!
-//! A block is one line of verb and arguments, a line `----`, and the expected output up to an empty line. With
-//! `QUORATE_RECORD=1` in the environment the outputs are written anew; then every difference is to be explained.
+//! A block consists of a line with a verb and its arguments, a line `----`, and the expected output up to an empty
+//! line. With `QUORATE_RECORD=1` in the environment, the test overwrites the expected output. Review every difference
+//! that this causes.
 
 use super::cluster::{Cluster, change, grant, is_raft, member, put, renew, replacing, revoke};
 use crate::api::{CommittedEntry, Effect, Input, Payload};
@@ -82,7 +83,7 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
     };
     let mut quiet = false;
     match words[0] {
-        // members 1 2 3 learners 4 with waiting_max=3
+        // Example: members 1 2 3 learners 4 with waiting_max=3
         "members" => *cluster = new_cluster(&words[1..]),
         "add" => add_member(cluster, number(1)),
         "elect" => {
@@ -120,7 +121,7 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
             let (from, to) = (number(1), number(2));
             cluster.wire.retain(|letter| (letter.0, letter.1) != (from, to));
         }
-        // Out of the wire's reach until `release`.
+        // Delays the letters between two members until `release`.
         "hold" => cluster.hold(number(1), number(2)),
         "release" => cluster.wire.extend(std::mem::take(&mut cluster.held)),
         "persist" => while cluster.persist_one(number(1)) {},
@@ -141,12 +142,12 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
         "start" => cluster.start(number(1)),
         "lost" => cluster.input(number(1), Input::PeerLost { peer: number(2), refused: words[3] == "refused" }),
         "transfer" => cluster.input(number(1), Input::TransferLeader { to: number(2) }),
-        // Records 5.0 and 7.0 of member 1 are broken: want 1 5 7
+        // `want 1 5 7` reports that the records 5.0 and 7.0 of member 1 are broken.
         "want" => {
             let name = |word: &&str| RecordName { main: word.parse().expect("a revision"), sub: 0 };
             cluster.input(number(1), Input::RecordsWanted(words[2..].iter().map(name).collect()));
         }
-        // Member 2 sends member 1 what it has: lend 2 1
+        // `lend 2 1` makes member 2 answer member 1's request for records.
         "lend" => {
             let message = PeerMessage { kind: Some(Kind::RecordsReply(RecordsReply::default())) };
             cluster.input(number(2), Input::Peer { from: number(1), message });
@@ -192,9 +193,13 @@ pub(super) fn add_member(cluster: &mut Cluster, id: u64) {
     cluster.add(super::cluster::config(id), super::cluster::ModelStore::default());
 }
 
-/// `5` is a put, `grant:5:77:10` a lease of 10 seconds, `renew:6:77` and `revoke:7:77` go on. `voter:5:4` adds member 4,
-/// `learner:5:4` as a learner, `auto:5:4` as one that is promoted by itself, `place:5:4:1` as one that takes the place of 1;
-/// `promote:6:4`, `replace:6:4:1` (by 4, of 1), `update:6:4`, `remove:6:4`.
+/// Parses a command of a script. The first number is always the command id.
+///
+/// - `5` is a put, and `large:5` is a put with a large value.
+/// - `grant:5:77:10` grants lease 77 for 10 seconds. `renew:6:77` renews it, and `revoke:7:77` revokes it.
+/// - `voter:5:4` adds member 4 as a voter, and `learner:5:4` adds it as a learner.
+/// - `auto:5:4` adds a learner that is promoted automatically. `place:5:4:1` adds such a learner to replace member 1.
+/// - `promote:6:4`, `update:6:4` and `remove:6:4` act on member 4. `replace:6:4:1` replaces member 1 with member 4.
 fn command(word: &str) -> Command {
     let parts: Vec<&str> = word.split(':').collect();
     let number = |position: usize| -> u64 { parts[position].parse().expect("a number") };
@@ -215,7 +220,8 @@ fn command(word: &str) -> Command {
     }
 }
 
-/// `deliver`: all on the wire; `deliver 1 2`: those from 1 to 2; `deliver 1 2 twice`: each two times.
+/// Runs the verb `deliver`. Without arguments it delivers all letters on the wire. `deliver 1 2` delivers those from
+/// member 1 to member 2, and `deliver 1 2 twice` delivers each of those twice.
 fn deliver(cluster: &mut Cluster, words: &[&str]) {
     let pair: Option<(u64, u64)> =
         (words.len() >= 2).then(|| (words[0].parse().expect("a member"), words[1].parse().expect("a member")));
@@ -261,7 +267,7 @@ fn state(cluster: &Cluster, id: u64) -> String {
     words
 }
 
-/// An effect in a line.
+/// Formats an effect as one line of script output.
 pub(super) fn words(id: u64, effect: &Effect) -> String {
     match effect {
         Effect::Persist(persist) => {

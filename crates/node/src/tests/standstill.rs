@@ -1,22 +1,25 @@
-//! Members of which one part stands still while the others go on: the disk, or the store.
+//! Tests members whose disk or store hangs while the rest of the member keeps running.
 
 use super::cluster::{Cluster, Letter, put};
 use crate::api::Input;
 
-/// A value, and so many of them that each bound on the way is passed several times, bytes.
+/// Size of each written value, in bytes.
 const VALUE_BYTES: usize = 512 << 10;
+/// Number of values. Together they exceed every queue limit on their way several times.
 const VALUES: u64 = 600;
-/// A member may hold this many bytes for a part that stands still: the bound of its queue, entries written ahead, and one batch.
+/// Most bytes that a member may buffer for a hung disk or store: the queue limit, the uncommitted entries, and one
+/// batch.
 const HELD_BYTES_MAX: usize = 200 << 20;
 
-/// The part of a member that stands still.
+/// The part of a member that hangs.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Part {
     Disk,
     Store,
 }
 
-/// Everything happens but what the part of these members would do.
+/// Delivers messages and runs disk and store work until the cluster is idle, except that `part` hangs on the members in
+/// `still`.
 pub(super) fn settle_without(cluster: &mut Cluster, still: &[u64], part: Part) {
     loop {
         let mut busy = !cluster.wire.is_empty();
@@ -40,7 +43,7 @@ fn write(cluster: &mut Cluster, ids: std::ops::Range<u64>, mut settle: impl FnMu
         cluster.input(leader, Input::Propose(vec![put(id, VALUE_BYTES)]));
         settle(cluster);
         cluster.now_ms += 100;
-        // Each heartbeat that is answered lets the leader send some more.
+        // Each heartbeat reply lets the leader send more entries.
         for member in cluster.running() {
             cluster.input(member, Input::Tick);
         }
@@ -49,7 +52,8 @@ fn write(cluster: &mut Cluster, ids: std::ops::Range<u64>, mut settle: impl FnMu
     }
 }
 
-/// Beyond a bound a follower takes no more of the log until the part goes on; then it gets the rest.
+/// A follower applies back-pressure: at its buffer limit it accepts no more entries. It catches up when the hung part
+/// resumes.
 #[test]
 fn a_follower_holds_little_for_a_part_that_stands_still() {
     for part in [Part::Disk, Part::Store] {
@@ -68,8 +72,9 @@ fn a_follower_holds_little_for_a_part_that_stands_still() {
     }
 }
 
-/// The followers' disks hang until the leader may write no further ahead, and then acknowledge everything at once. The leader
-/// must look at how much is uncommitted: the commit index does not move again, since everything is committed.
+/// The followers' disks hang until the leader reaches its limit of uncommitted entries, and then one follower
+/// acknowledges all entries at once. The leader must resume based on the uncommitted size. It cannot wait for the
+/// commit index to move again, because all entries are already committed.
 #[test]
 fn a_leader_that_wrote_as_far_ahead_as_it_may_goes_on() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.waiting_ms_max = u64::MAX);
@@ -91,7 +96,7 @@ fn a_leader_that_wrote_as_far_ahead_as_it_may_goes_on() {
     assert_eq!(cluster.member(1).store.ids.len() as u64, VALUES - 1);
 }
 
-/// Time passes for all, while the part of these members stands still. Returns the leaders that there were.
+/// Ticks all members while `part` hangs on the members in `still`. Returns the successive leaders.
 pub(super) fn ticks_without(cluster: &mut Cluster, ticks: u64, still: &[u64], part: Part) -> Vec<u64> {
     let mut leaders = Vec::new();
     for _ in 0..ticks {
@@ -106,7 +111,8 @@ pub(super) fn ticks_without(cluster: &mut Cluster, ticks: u64, still: &[u64], pa
     leaders
 }
 
-/// The member with the next id has the whole log and answers heartbeats, but could not serve either.
+/// The member with the next id has the whole log and answers heartbeats, but it is stalled like the leader and could
+/// not serve clients.
 #[test]
 fn a_stalled_leader_passes_over_a_member_that_is_stalled_too() {
     for part in [Part::Disk, Part::Store] {
@@ -120,7 +126,8 @@ fn a_stalled_leader_passes_over_a_member_that_is_stalled_too() {
     }
 }
 
-/// The successor needs two syncs to catch up, and is then silent for two more until its vote is durable.
+/// The successor needs two syncs to catch up, and then stays silent for the time of two more syncs, until its vote is
+/// durable.
 #[test]
 fn a_transfer_waits_for_the_vote_of_a_slow_successor() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -140,7 +147,7 @@ fn a_transfer_waits_for_the_vote_of_a_slow_successor() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// An election would need the disks, so the only leader that there can be must stay.
+/// The leader must stay in office, because an election would need working disks.
 #[test]
 fn a_leader_stays_while_all_members_are_stalled() {
     for part in [Part::Disk, Part::Store] {
@@ -153,8 +160,8 @@ fn a_leader_stays_while_all_members_are_stalled() {
     }
 }
 
-/// A store in quarantine builds no snapshot. The request is answered all the same: without an answer the member would never ask
-/// for another one, and followers that need a snapshot would stay behind.
+/// A store in quarantine builds no snapshot, but must still answer the request. Otherwise the node would never ask
+/// again, and followers that need a snapshot would never catch up.
 #[test]
 fn a_snapshot_that_could_not_be_built_is_asked_for_again() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 2_000);

@@ -1,4 +1,4 @@
-//! What a script cannot show.
+//! Tests of node behaviour that the golden scripts cannot express.
 
 use super::cluster::{Cluster, Letter, put, renew, revoke};
 use crate::api::{Input, Refusal};
@@ -7,11 +7,11 @@ use bytes::Bytes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{LogDiffers, LogEntry, PeerMessage, RaftMessage};
 
-/// Raft's numbers of message types.
+/// Raft's numbers for `MsgAppend` and `MsgAppendResponse`.
 const APPEND: u32 = 3;
 const APPENDED: u32 = 4;
 
-/// The same seed and inputs give the same effects, to the letter.
+/// The same seed and inputs produce exactly the same effects.
 #[test]
 fn a_run_repeats_itself() {
     let run = || {
@@ -30,8 +30,8 @@ fn a_run_repeats_itself() {
     assert_eq!(run(), run());
 }
 
-/// What is written while a snapshot is on its way stays in the log until the follower has that, too. Else it would need
-/// another snapshot, and under steady writes another one for ever.
+/// Entries that are written while a snapshot is in transit stay in the leader's log until the follower has them.
+/// Otherwise the follower would need another snapshot, and under steady load it would never catch up.
 #[test]
 fn a_follower_catches_up_under_load_with_one_snapshot() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 2_000);
@@ -63,13 +63,13 @@ fn a_follower_catches_up_under_load_with_one_snapshot() {
     }
     let (from, to, letter) = on_its_way.expect("3 lacks what the log has no more");
     write(&mut cluster, 20);
-    // It takes its time.
+    // The snapshot stays in transit for a long time.
     for _ in 0..25 {
         cluster.tick_all();
     }
     cluster.notes.clear();
     cluster.hand_over(from, to, letter);
-    // It has the snapshot, and the first it is sent of the log gets lost while others write on.
+    // The follower has the snapshot, but the first appends to it are lost while writes continue.
     cluster.cut = vec![(1, 3)];
     cluster.settle();
     cluster.tick_all();
@@ -80,7 +80,7 @@ fn a_follower_catches_up_under_load_with_one_snapshot() {
     }
     assert_eq!(cluster.member(3).store.ids.len(), 45);
     assert!(!cluster.notes.iter().any(|note| note.contains("build a snapshot")), "{:#?}", cluster.notes);
-    // Once it has caught up, the log is as short as ever.
+    // Once the follower has caught up, the leader truncates its log as usual.
     write(&mut cluster, 20);
     cluster.notes.clear();
     cluster.checkpoint(1);
@@ -99,8 +99,9 @@ fn appends(cluster: &Cluster, to: u64) -> Vec<RaftMessage> {
     cluster.wire.iter().filter_map(of_letter).collect()
 }
 
-/// Raft glues entries to an append that waits to be sent. If that one is empty and the receiver's position was corrected
-/// in between, the entries would not follow it, and the receiver would acknowledge what it lacks.
+/// Raft batches new entries into an append that is still queued. If that append is empty and the follower's next index
+/// was corrected in between, the entries do not follow the append's index. The follower would then acknowledge entries
+/// that it lacks.
 #[test]
 fn an_append_never_carries_entries_that_do_not_follow_it() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -108,7 +109,7 @@ fn an_append_never_carries_entries_that_do_not_follow_it() {
     cluster.cut = vec![(1, 2), (2, 1)];
     for id in 1..=5 {
         cluster.input(1, Input::Propose(vec![put(id, 10)]));
-        // Optimistic appends to 2 get lost, and 3 acknowledges.
+        // The pipelined appends to member 2 are lost, and member 3 acknowledges.
         cluster.settle();
     }
     cluster.cut.clear();
@@ -124,7 +125,8 @@ fn an_append_never_carries_entries_that_do_not_follow_it() {
     let (_, _, acknowledged) = cluster.wire.remove(commit);
     let Letter::Peer(acknowledged) = acknowledged else { panic!("an acknowledgement") };
     cluster.wire.clear();
-    // In one go: the commitment, which queues an empty append to 2, and the rejection of an earlier append by 2.
+    // The leader handles two messages before it sends anything: an acknowledgement that commits an entry and so queues
+    // an empty append to member 2, and member 2's rejection of an earlier append.
     let rejection = RaftMessage {
         message_type: APPENDED,
         from: 2,
@@ -151,7 +153,7 @@ fn an_append_never_carries_entries_that_do_not_follow_it() {
     assert_eq!(cluster.members[&2].store.ids, [1, 2, 3, 4, 5, 6], "2 gets everything in the end");
 }
 
-/// What no member sends is dropped, and a follower takes no append with a gap.
+/// A node drops messages that no correct member would send, including appends with a gap.
 #[test]
 fn messages_that_break_the_protocol_are_dropped() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -178,7 +180,7 @@ fn messages_that_break_the_protocol_are_dropped() {
         cluster.input(2, Input::Peer { from: 1, message });
     }
     assert_eq!((cluster.node(2).status(), &cluster.notes), (before, &Vec::new()));
-    // An acknowledgement of what the leader never had does not count.
+    // An acknowledgement of entries that the leader never had does not count towards a quorum.
     let message = RaftMessage { message_type: APPENDED, from: 2, to: 1, term, index: 50, ..RaftMessage::default() };
     cluster.input(1, Input::Peer { from: 2, message: PeerMessage { kind: Some(Kind::Raft(message)) } });
     cluster.input(1, Input::Propose(vec![put(1, 10)]));
@@ -187,8 +189,9 @@ fn messages_that_break_the_protocol_are_dropped() {
     assert_eq!(cluster.members[&1].store.ids, [], "committed without a quorum");
 }
 
-/// A member whose committed entries are not the leader's was restored alone, or is of another cluster. It learns so by the
-/// leader's first message, or, if its log begins behind the leader's, from the leader.
+/// A member whose committed entries differ from the leader's was restored on its own, or belongs to another cluster. It
+/// detects this in the leader's first append. If its log starts after the end of the leader's log, the leader notifies
+/// it.
 #[test]
 fn a_member_with_another_history_is_told() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -216,15 +219,15 @@ fn a_member_with_another_history_is_told() {
     assert_eq!(told(&mut cluster, differs(index - 1)), format!("2: entry {index} is not the leader's"));
     assert_eq!(told(&mut cluster, differs(index)), "", "the leader has all that is committed here");
     assert!(!told(&mut cluster, Kind::Raft(append(term))).contains("leader's"));
-    // The leader says so when it hears of entries that it never had.
+    // The leader notifies a member that acknowledges entries that the leader never had.
     let message = RaftMessage { message_type: APPENDED, from: 2, to: 1, term, index: 50, ..RaftMessage::default() };
     cluster.notes.clear();
     cluster.input(1, Input::Peer { from: 2, message: PeerMessage { kind: Some(Kind::Raft(message)) } });
     assert_eq!(cluster.notes, [format!("1 -> 2: log differs behind {index}")]);
 }
 
-/// The copy of a request comes late, and so does a reply to the heartbeat of the original. That reply is older than the read that
-/// waits before the copy, and must not confirm it.
+/// A duplicate of a read-index request arrives late, and so does a heartbeat reply from the original round. That reply
+/// is older than a read that was queued before the duplicate, and must not confirm that read.
 #[test]
 fn a_copy_of_a_read_index_request_confirms_no_later_read() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -245,7 +248,8 @@ fn a_copy_of_a_read_index_request_confirms_no_later_read() {
     assert_eq!(cluster.member(1).reads_ready, [2]);
 }
 
-/// An older copy of a folder gives a process a lower incarnation than before, or the same once more.
+/// A process that starts from an older copy of its data folder gets an incarnation that is lower than or equal to the
+/// previous one.
 #[test]
 fn forwards_of_a_process_with_an_old_incarnation_are_taken() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -261,7 +265,7 @@ fn forwards_of_a_process_with_an_old_incarnation_are_taken() {
     assert_eq!(cluster.members[&1].store.ids, [1, 2, 3]);
 }
 
-/// A follower that is being probed answers heartbeats while a long append is still on the line.
+/// A follower that the leader is probing answers heartbeats while a large append is still in transit.
 #[test]
 fn a_large_append_is_not_repeated_for_each_heartbeat() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
@@ -286,7 +290,7 @@ fn a_large_append_is_not_repeated_for_each_heartbeat() {
     assert_eq!(copies, 3, "at once, after one election timeout, and after two more");
 }
 
-/// A store that falls behind makes the node refuse commands, but not those that keep leases alive.
+/// When the store falls behind, the node refuses new commands, except for lease renewals and revocations.
 #[test]
 fn a_backlog_refuses_all_but_renewals() {
     const BACKLOG: u64 = BACKLOG_COMMANDS_MAX as u64;
@@ -305,7 +309,7 @@ fn a_backlog_refuses_all_but_renewals() {
     assert_eq!(cluster.members[&1].store.ids[BACKLOG_COMMANDS_MAX..], [last, renewed, revoked, later]);
 }
 
-/// Follower logs that lack much are sent it in messages of bounded size.
+/// A follower that is far behind gets the missing entries in messages of bounded size.
 #[test]
 fn large_appends_are_split() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 64 << 20);
@@ -336,8 +340,8 @@ fn large_appends_are_split() {
     assert!(largest <= 1 << 20, "an append of {largest} bytes");
 }
 
-/// A candidate that came too late ends the lead of the member that it should follow, and cannot lead itself, as it lacks the
-/// newest entry. The old leader asks again, and nobody waits for an election timeout.
+/// A late candidate deposes the leader with its higher term, but cannot win because it lacks the newest entry. The old
+/// leader campaigns again without waiting for an election timeout.
 #[test]
 fn a_leader_that_nobody_follows_asks_again() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| {
@@ -361,8 +365,8 @@ fn a_leader_that_nobody_follows_asks_again() {
     assert!(ticks.is_some(), "nobody leads");
 }
 
-/// Members that start together elect the first of them long before an election timeout is over, whoever is there. One that
-/// comes back to a leader changes nothing, even if it is told of the leader late.
+/// Members that start together elect a leader long before an election timeout has passed, even if one member is
+/// missing. A member that restarts does not disturb an existing leader, even if it hears from that leader late.
 #[test]
 fn a_start_does_not_wait_for_an_election_timeout() {
     for missing in [None, Some(1), Some(2), Some(3)] {

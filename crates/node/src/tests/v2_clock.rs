@@ -1,4 +1,4 @@
-//! A v2 key lives for its TTL, whatever the members' clocks show.
+//! Tests that a v2 key lives for its TTL, whatever the members' wall clocks show.
 
 use super::cluster::Cluster;
 use crate::api::Input;
@@ -9,7 +9,7 @@ const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3_600 * SECOND;
 const BEGUN: i64 = 1_800_000_000 * SECOND;
 
-/// Half a second passes, and every member hears a time of day that is off by so much.
+/// Advances time by half a second, and gives every member a wall clock reading that is off by `off_ns`.
 fn pass(cluster: &mut Cluster, off_ns: i64) {
     (0..5).for_each(|_| cluster.tick_all());
     let at_ms = cluster.now_ms;
@@ -21,8 +21,8 @@ fn pass(cluster: &mut Cluster, off_ns: i64) {
     cluster.settle();
 }
 
-/// Sets a key for 20 s through a follower whose clock is off by so much. After 5 s `event` happens, and from then on the time of day
-/// is off by `step_ns`. Returns how long the key lives, ms.
+/// Sets a key with a TTL of 20 s through a follower whose clock is off by `follower_off_ns`. After 5 s, `event` runs,
+/// and from then on all wall clocks are off by `step_ns`. Returns how long the key lives, in milliseconds.
 fn life_ms(follower_off_ns: i64, step_ns: i64, event: fn(&mut Cluster)) -> u64 {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.early_election = true);
     cluster.elect(1);

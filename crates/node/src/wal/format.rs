@@ -1,7 +1,7 @@
-//! The bytes of a segment: header, frames, records. Format: docs/formats-wal.md.
+//! Encodes and decodes the header, frames and records of a segment. The format is in docs/formats-wal.md.
 //!
-//! Pure encoding and decoding. Owns no file. Invariants: decoding never panics, whatever the bytes are; nothing that a client
-//! sends is ever taken for a frame, since frames carry their segment's mark, which is drawn when the segment is made.
+//! This module does no I/O. Decoding never panics, whatever the input. Every frame starts with its segment's mark, a
+//! secret random number that is drawn when the segment is created, so a client's value is never mistaken for a frame.
 
 use super::Identity;
 use crate::api::{HardState, SnapshotPoint};
@@ -9,27 +9,27 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry};
 
-/// The version that is written. Older ones are read.
+/// The format version that this release writes. It also reads older versions.
 pub const FORMAT_VERSION: u32 = 2;
 /// The version whose frames carry no mark.
 const UNMARKED_VERSION: u32 = 1;
-/// Where a segment's first frame begins: the header has the first sectors to itself.
+/// File offset of a segment's first frame. The header has the sectors before it to itself.
 pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
-/// Frames begin at multiples of this.
+/// Every frame starts at a multiple of this many bytes.
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
-/// Length of a frame's header, bytes.
+/// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number of a segment's end mark, which has no body: another segment follows.
+/// Frame number of the end mark: a frame without a body, which says that another segment follows.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
-/// Length of a segment's header, bytes.
+/// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
-/// The part of it that every version has, and its checksum's place.
+/// Length of the part of the header that all format versions share, including its checksum.
 const COMMON_HEADER_BYTES: usize = 64;
-/// A frame's body at the most, bytes.
+/// Maximum length of a frame's body, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 30;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QRTWAL\r\n";
-/// Begins the frames of version 1.
+/// The bytes that start each frame in format version 1.
 const UNMARKED_FRAME_MAGIC: [u8; 4] = *b"QFrm";
 
 const HARD_STATE: u8 = 1;
@@ -37,23 +37,23 @@ const ENTRY: u8 = 2;
 const SNAPSHOT: u8 = 3;
 const POSITION: u8 = 4;
 const CLEAN: u8 = 5;
-/// Kind and payload length.
+/// Length of a record's header: one byte for the kind, and four for the payload length.
 const RECORD_HEADER_BYTES: usize = 5;
 
-/// The beginning of a segment.
+/// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) identity: Identity,
     pub(super) sequence: u64,
-    /// The number of its first frame.
+    /// Number of the segment's first frame.
     pub(super) first_frame: u64,
-    /// Length of the file; 0: an older release made it, and did not say.
+    /// Length of the file. It is 0 if the segment comes from an older release that did not record the length.
     pub(super) file_bytes: u64,
-    /// The mark that its frames begin with; `None`: the segment is of version 1.
+    /// The mark that starts each frame of the segment, or `None` in format version 1.
     pub(super) mark: Option<u64>,
 }
 
-/// Why a header is none.
+/// The reason why a segment's header cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderError {
     Damaged,
@@ -71,7 +71,9 @@ impl SegmentHeader {
         bytes[32..40].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.first_frame.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.file_bytes.to_le_bytes());
-        // Every version has this checksum here, so that an older release names the version instead of damage.
+
+        // Every version has a checksum at this place, so that an older release reports an unknown version instead of
+        // damage.
         seal(&mut bytes[..COMMON_HEADER_BYTES]);
         if let Some(mark) = self.mark {
             bytes[64..72].copy_from_slice(&mark.to_le_bytes());
@@ -85,6 +87,7 @@ impl SegmentHeader {
         if common[..8] != SEGMENT_MAGIC || !is_sealed(common) {
             return Err(HeaderError::Damaged);
         }
+
         let mark = match read_u32(common, 8) {
             UNMARKED_VERSION => None,
             FORMAT_VERSION => {
@@ -103,7 +106,7 @@ impl SegmentHeader {
     }
 }
 
-/// Ends bytes in the checksum of all before it.
+/// Overwrites the last four bytes with the checksum of the bytes before them.
 fn seal(bytes: &mut [u8]) {
     let end = bytes.len() - 4;
     let sum = crc32c::crc32c(&bytes[..end]);
@@ -115,33 +118,37 @@ fn is_sealed(bytes: &[u8]) -> bool {
     crc32c::crc32c(&bytes[..end]) == read_u32(bytes, end)
 }
 
-/// Which frame it is, and where.
+/// The fields that identify a frame and its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// Its segment's.
+    /// The mark of the frame's segment.
     pub(super) mark: u64,
-    /// Where it begins in the segment.
+    /// File offset of the frame.
     pub(super) offset: u64,
-    /// Counts up by one through all segments.
+    /// The frame's number. Numbers are consecutive across all segments.
     pub(super) number: u64,
 }
 
-/// Length of a frame with such a body, padding included, bytes.
+/// Returns the length of a frame whose body has `body_bytes`, including header and padding.
 pub(super) fn frame_bytes(body_bytes: usize) -> u64 {
     ((FRAME_HEADER_BYTES + body_bytes) as u64).next_multiple_of(FRAME_ALIGNMENT)
 }
 
-/// Replaces `buffer` by a whole frame.
+/// Encodes a whole frame into `buffer`, replacing its contents.
 pub(super) fn encode_frame<'a>(
     buffer: &mut Vec<u8>,
     frame: Frame,
     records: impl Iterator<Item = &'a Record<&'a LogEntry>>,
 ) {
+    debug_assert!(frame.offset.is_multiple_of(FRAME_ALIGNMENT), "a frame must start at an aligned offset");
+
     buffer.clear();
     buffer.resize(FRAME_HEADER_BYTES, 0);
     for record in records {
         record.encode(buffer);
     }
+
+    // Fill in the header, which needs the length and the checksum of the body.
     let body_bytes = buffer.len() - FRAME_HEADER_BYTES;
     assert!(body_bytes <= BODY_BYTES_MAX, "a frame of {body_bytes} bytes is beyond what a reader takes");
     let body_sum = crc32c::crc32c(&buffer[FRAME_HEADER_BYTES..]);
@@ -154,23 +161,24 @@ pub(super) fn encode_frame<'a>(
     seal(&mut buffer[..FRAME_HEADER_BYTES]);
 }
 
-/// A frame says where it is: a copy of it elsewhere, in some client's value, is none.
+/// Returns the offset as a frame's header stores it. Because of this field, a copy of a frame at another offset, such
+/// as inside a client's value, is invalid.
 fn place_of(offset: u64) -> u32 {
     (offset / FRAME_ALIGNMENT) as u32
 }
 
-/// What the header of a frame says.
+/// The decoded header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameHead {
     pub(super) number: u64,
     pub(super) body_bytes: usize,
-    /// Where the body begins in the bytes at hand.
+    /// Offset of the body in the slice that was passed to [`frame_head`].
     body_start: usize,
     body_sum: u32,
 }
 
-/// The head of the frame at an offset of a segment, of which `bytes` is the part from `base` on; `None` when there is none that is
-/// whole.
+/// Decodes the header of the frame at the file offset `offset`. `bytes` holds the segment's contents from the file
+/// offset `base` on. Returns `None` if there is no valid frame header at that offset.
 pub(super) fn frame_head(bytes: &[u8], base: u64, header: &SegmentHeader, offset: u64) -> Option<FrameHead> {
     let start = usize::try_from(offset.checked_sub(base)?).ok()?;
     let bytes: &[u8; FRAME_HEADER_BYTES] = bytes.get(start..)?.first_chunk()?;
@@ -183,12 +191,14 @@ pub(super) fn frame_head(bytes: &[u8], base: u64, header: &SegmentHeader, offset
         }
         _ => return None,
     };
+
     let body_start = start + FRAME_HEADER_BYTES;
     let head = FrameHead { number, body_bytes: length as usize, body_start, body_sum: read_u32(bytes, 24) };
     is_sealed(bytes).then_some(head)
 }
 
-/// The whole frame there: its number and its body.
+/// Decodes the frame at `offset` and returns its number and body, or `None` if the frame is invalid or incomplete. The
+/// arguments are those of [`frame_head`].
 pub(super) fn decode_frame(bytes: &Bytes, base: u64, header: &SegmentHeader, offset: u64) -> Option<(u64, Bytes)> {
     let FrameHead { number, body_bytes, body_start, body_sum } = frame_head(bytes, base, header, offset)?;
     let body_end = body_start.checked_add(body_bytes)?;
@@ -196,22 +206,22 @@ pub(super) fn decode_frame(bytes: &Bytes, base: u64, header: &SegmentHeader, off
     is_whole.then(|| (number, bytes.slice(body_start..body_end)))
 }
 
-/// One fact in a frame. `E`: its entry, which is borrowed for writing.
+/// One record in a frame. `E` is the entry type: a reference for writing, and an owned entry for reading.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Record<E> {
     /// Replaces the hard state.
     HardState(HardState),
-    /// Follows the log's last entry, or replaces the log from its index on.
+    /// Appends an entry, replacing any existing entries from its index on.
     Entry(E),
-    /// The log begins anew behind this.
+    /// Discards all entries and restarts the log after this snapshot.
     Snapshot(SnapshotPoint),
-    /// First in a segment: the last entry before it.
+    /// Names the last entry before this segment. It is the first record of every segment.
     Position { index: u64, term: u64 },
-    /// The process stopped in good order.
+    /// Marks a clean shutdown.
     Clean,
 }
 
-/// A record that was read.
+/// A decoded record, which owns its entry.
 pub(super) type ReadRecord = Record<LogEntry>;
 
 impl Record<&LogEntry> {
@@ -239,6 +249,7 @@ impl Record<&LogEntry> {
         };
         buffer.push(kind);
         buffer.put_u32_le(self.payload_bytes() as u32);
+
         match self {
             Self::HardState(hard_state) => {
                 buffer.put_u64_le(hard_state.term);
@@ -267,7 +278,8 @@ impl Record<&LogEntry> {
     }
 }
 
-/// The records of a body; `None` when they are not what this version writes. Entries share the body's bytes.
+/// Decodes the records in a frame's body. Returns `None` if the body holds anything that this release never writes. The
+/// entries share the body's buffer.
 pub(super) fn decode_records(mut body: Bytes) -> Option<Vec<ReadRecord>> {
     let mut records = Vec::new();
     while !body.is_empty() {
@@ -298,7 +310,7 @@ fn decode_record(kind: u8, mut payload: Bytes) -> Option<ReadRecord> {
     payload.is_empty().then_some(record)
 }
 
-/// Takes a length of 32 bits, and so many bytes behind it; `None` when there are fewer.
+/// Splits off a byte string with a 32-bit length prefix. Returns `None` if `bytes` is too short.
 fn take_counted(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32_le().ok()? as usize;
     (length <= bytes.len()).then(|| bytes.split_to(length))

@@ -1,7 +1,7 @@
-//! Segments that the log gives up and a backup still needs.
+//! Held segments: segments that the log has released but a continuous backup still needs.
 //!
-//! Owns their names and their bound. They lie beside the log's segments, are never written to, and no start reads them.
-//! Invariant: what goes for want of room goes from the oldest on.
+//! A held segment stays in the log's folder under another name. It is never written to, and recovery ignores it. When
+//! the held segments exceed their size limit, the oldest are deleted first.
 
 use super::Sealed;
 use quorate_store::disk::Disk;
@@ -9,20 +9,21 @@ use quorate_store::error::DiskError;
 use std::collections::VecDeque;
 use std::io;
 
-/// The ending of their names.
+/// File name suffix of a held segment.
 const ENDING: &str = ".held";
 
-/// The held segments, and which ones are wanted.
+/// The held segments, and the rule that decides which segments to hold.
 pub(super) struct Held {
-    /// Oldest first.
+    /// The held segments, oldest first.
     segments: VecDeque<Sealed>,
-    /// Entries from this one on are wanted. `None`: nobody said so yet, and all that is there stays.
+    /// Index of the first entry that the backup needs. It is `None` until the first call of `want`; until then, no held
+    /// segment is deleted.
     from: Option<u64>,
     bytes_max: u64,
 }
 
 impl Held {
-    /// What an earlier process held.
+    /// Lists the held segments that an earlier process left in `folder`.
     pub(super) fn find(disk: &dyn Disk, folder: &str) -> Result<Self, DiskError> {
         let in_folder = |error| DiskError::io(folder, error);
         let mut segments = VecDeque::new();
@@ -34,21 +35,23 @@ impl Held {
         Ok(Self { segments, from: None, bytes_max: 0 })
     }
 
-    /// Whether a segment that the log gives up is to be kept.
+    /// Returns whether a segment that the log releases should be held.
     pub(super) fn wants(&self, segment: &Sealed) -> bool {
         self.from.is_some_and(|from| segment.index_max >= from) && segment.file_bytes <= self.bytes_max
     }
 
-    /// Takes a segment under its new name. Its former one must be durably gone before the next one's goes, as for any other.
+    /// Holds a segment by renaming it. As for any released segment, the caller must sync the folder before it releases
+    /// the next one.
     pub(super) fn take(&mut self, disk: &dyn Disk, folder: &str, path: &str, segment: Sealed) -> io::Result<()> {
         disk.rename(path, &format!("{folder}/{}", name(&segment)))?;
         self.segments.push_back(segment);
         self.release(disk, folder)
     }
 
-    /// Says from which entry on segments are wanted, and how many bytes of them there may be.
+    /// Sets the first entry that the backup needs and the size limit, and deletes the segments that fall outside them.
     pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
-        (self.from, self.bytes_max) = (Some(from), bytes_max);
+        self.from = Some(from);
+        self.bytes_max = bytes_max;
         self.release(disk, folder)
     }
 
@@ -63,18 +66,18 @@ impl Held {
         Ok(())
     }
 
-    /// What they take of the disk, bytes.
+    /// Returns the total size of the held segments, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.file_bytes).sum()
     }
 }
 
-/// The name says the highest index, so that nobody has to read the file for it.
+/// Returns the file name of a held segment. The name includes the highest index, so that `find` need not read the file.
 fn name(segment: &Sealed) -> String {
     format!("{:016x}-{:016x}{ENDING}", segment.sequence, segment.index_max)
 }
 
-/// Sequence number and highest index in a held segment's name.
+/// Parses the file name of a held segment into its sequence number and its highest index.
 pub(super) fn numbers(name: &str) -> Option<(u64, u64)> {
     let (sequence, index_max) = name.strip_suffix(ENDING)?.split_once('-')?;
     let number = |digits: &str| (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?;

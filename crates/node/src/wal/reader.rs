@@ -1,7 +1,7 @@
-//! Reading the log while it is written: the committed entries, in order, for a backup.
+//! Reads the committed entries in order for a continuous backup, while the log is being written.
 //!
-//! Changes nothing, and needs nothing of the writer but its files, held ones included. Invariant: what is given is committed, and
-//! so the same on every member; entries that another leader may still replace are kept back.
+//! The reader changes nothing, and shares only the files with the writer, including the held segments. It returns only
+//! committed entries, which are the same on every member. It keeps back entries that a later leader may still replace.
 
 use super::format::{
     FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, FrameHead, ReadRecord, SEGMENT_HEADER_BYTES, SegmentHeader, decode_frame,
@@ -18,33 +18,42 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-/// Read at once, unless a frame is longer, bytes.
+/// Number of bytes that are read from a file at once, unless a frame is longer.
 const BLOCK_BYTES: u64 = 256 << 10;
 
-/// A place in the log, and what follows it.
+/// A cursor that reads committed entries from a log that is being written.
 pub struct LogReader {
     disk: Arc<dyn Disk>,
     folder: String,
     place: Option<Place>,
-    /// The entry that is given next.
+    /// Index of the next entry to return.
     next: u64,
-    /// What was read from there on, without gaps.
+    /// Entries that were read but not returned yet. They start at `next` and have no gaps.
     entries: VecDeque<LogEntry>,
-    /// The highest index that the frames so far call committed.
+    /// Highest index that is known to be committed.
     committed: u64,
 }
 
-/// Behind a frame.
+/// A position between two frames of a segment.
 struct Place {
     sequence: u64,
     path: String,
     file: Arc<dyn DiskFile>,
     header: SegmentHeader,
-    /// Where the next frame begins, and its number.
+    /// File offset of the next frame.
     offset: u64,
+    /// Number of the next frame.
     number: u64,
-    /// Bytes of the file, and where they begin.
-    block: (u64, Bytes),
+    /// The part of the file that was read last.
+    block: Block,
+}
+
+/// A cached part of a segment file.
+#[derive(Default)]
+struct Block {
+    /// File offset of `bytes`.
+    start: u64,
+    bytes: Bytes,
 }
 
 impl Place {
@@ -57,11 +66,11 @@ impl Place {
         };
         let (file, head) = read().map_err(|error: io::Error| DiskError::io(&path, error))?;
         let header = decode_header(&path, &head)?;
-        let (offset, number) = (FIRST_FRAME_OFFSET, header.first_frame);
-        Ok(Self { sequence, path, file, header, offset, number, block: (0, Bytes::new()) })
+        let number = header.first_frame;
+        Ok(Self { sequence, path, file, header, offset: FIRST_FRAME_OFFSET, number, block: Block::default() })
     }
 
-    /// The records of the next frame; `None`: there is none yet.
+    /// Returns the records of the next frame, or `None` if that frame is not written yet.
     fn next(&mut self) -> Result<Option<Vec<ReadRecord>>, DiskError> {
         let Some(body) = self.next_body().map_err(|error| DiskError::io(&self.path, error))? else { return Ok(None) };
         let records = decode_records(body);
@@ -72,8 +81,8 @@ impl Place {
     fn next_body(&mut self) -> io::Result<Option<Bytes>> {
         let mut body = self.find_body()?;
         if body.is_none() {
-            // The bytes at hand may be older than the frame.
-            self.block = (0, Bytes::new());
+            // The cached block may have been read before the frame was written.
+            self.block = Block::default();
             body = self.find_body()?;
         }
         if let Some(body) = &body {
@@ -85,37 +94,37 @@ impl Place {
 
     fn find_body(&mut self) -> io::Result<Option<Bytes>> {
         self.fill(FRAME_HEADER_BYTES as u64)?;
-        let (start, block) = &self.block;
-        let head = frame_head(block, *start, &self.header, self.offset);
+        let head = frame_head(&self.block.bytes, self.block.start, &self.header, self.offset);
         let Some(FrameHead { body_bytes, .. }) = head.filter(|head| head.number == self.number) else {
             return Ok(None);
         };
         self.fill(frame_bytes(body_bytes))?;
-        let (start, block) = &self.block;
-        Ok(decode_frame(block, *start, &self.header, self.offset).map(|(_, body)| body))
+        Ok(decode_frame(&self.block.bytes, self.block.start, &self.header, self.offset).map(|(_, body)| body))
     }
 
-    /// Has so many bytes from the next frame on, as far as the file has them.
+    /// Makes `block` cover `wanted` bytes from the start of the next frame, or as many as the file has.
     fn fill(&mut self, wanted: u64) -> io::Result<()> {
-        let (start, block) = &self.block;
-        if *start <= self.offset && self.offset + wanted <= start + block.len() as u64 {
+        let block_end = self.block.start + self.block.bytes.len() as u64;
+        if self.block.start <= self.offset && self.offset + wanted <= block_end {
             return Ok(());
         }
+
         let left = self.file.len()?.saturating_sub(self.offset);
         let bytes = read_exact_at(&*self.file, self.offset, left.min(wanted.max(BLOCK_BYTES)) as usize)?;
-        self.block = (self.offset, bytes.into());
+        self.block = Block { start: self.offset, bytes: bytes.into() };
         Ok(())
     }
 }
 
 impl LogReader {
-    /// Of the log in a folder that a [`super::Wal`] writes.
+    /// Creates a reader for the log that a [`super::Wal`] writes in `folder`.
     pub fn new(disk: Arc<dyn Disk>, folder: &str) -> Self {
         Self { disk, folder: folder.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
     }
 
-    /// The entries from `from` on, without gaps: about `bytes_max` of them, none behind `applied`, which the store here has applied. If
-    /// the first ones are gone, those that are left.
+    /// Returns consecutive entries from `from` on, about `bytes_max` in total. The result ends at or before `applied`,
+    /// the last index that this member's store has applied. If the first entries are gone from the log, the result
+    /// starts at the next entry that still exists.
     pub fn read(&mut self, from: u64, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
         if self.place.is_none() || from != self.next {
             self.seek(from)?;
@@ -128,8 +137,11 @@ impl LogReader {
     }
 
     fn read_on(&mut self, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
-        let (mut given, mut bytes, mut is_end): (Vec<LogEntry>, _, _) = (Vec::new(), 0, false);
-        // Where a snapshot took the place of entries, the next call goes on.
+        let mut given: Vec<LogEntry> = Vec::new();
+        let mut bytes = 0;
+        let mut is_end = false;
+
+        // Stop at a gap that a snapshot left in the log. The next call continues after the gap.
         let is_gap = |given: &[LogEntry], next: u64| given.last().is_some_and(|last| last.index + 1 != next);
         while bytes < bytes_max && self.next <= applied && !is_gap(&given, self.next) {
             if self.next <= self.committed
@@ -141,7 +153,8 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // What is applied is committed, and its last version was read.
+                // Applied entries are committed. The reader is at the end of the log, so it has seen their final
+                // versions.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -149,15 +162,15 @@ impl LogReader {
         Ok(given)
     }
 
-    /// Reads another frame; `false`: none is written yet.
+    /// Reads the next frame or moves to the next segment. Returns `false` at the end of the log.
     fn advance(&mut self) -> Result<bool, DiskError> {
         let Some(place) = &mut self.place else { return Ok(false) };
         let mut records = place.next()?;
         if records.is_none() {
-            // One that was not held is passed over.
+            // Find the next segment that exists. Segments that were released and not held are skipped.
             let segments = segments(&*self.disk, &self.folder)?;
             let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
-            // The frame before the next segment may have come a moment ago.
+            // The writer may have added a last frame to this segment just before it created the next one.
             records = place.next()?;
             if records.is_none() {
                 self.place = Some(Place::open(&*self.disk, &self.folder, sequence, name)?);
@@ -168,8 +181,9 @@ impl LogReader {
         Ok(true)
     }
 
-    /// What was read and not given is void: nobody knows whether it was committed.
-    fn begin_behind(&mut self, index: u64) {
+    /// Continues after `index` when entries are missing from the log. Drops the buffered entries, because the reader
+    /// cannot know whether they were committed.
+    fn continue_after(&mut self, index: u64) {
         if index >= self.next || !self.entries.is_empty() {
             self.entries.clear();
             self.next = self.next.max(index + 1);
@@ -182,31 +196,35 @@ impl LogReader {
             ReadRecord::Entry(entry) if entry.index >= self.next => {
                 let position = (entry.index - self.next) as usize;
                 if position > self.entries.len() {
-                    // Behind a snapshot, or the oldest that is left.
+                    // The log has a gap: this entry follows a snapshot, or is the oldest entry that still exists.
                     self.entries.clear();
                     self.next = entry.index;
                 }
                 self.entries.truncate((entry.index - self.next) as usize);
-                // A copy: the whole block must not live as long as its last entry.
+                // Copy the bytes, so that one entry does not keep the whole block in memory.
                 let (data, context) = (Bytes::copy_from_slice(&entry.data), Bytes::copy_from_slice(&entry.context));
                 self.entries.push_back(LogEntry { data, context, ..entry });
             }
-            ReadRecord::Snapshot(point) => self.begin_behind(point.index),
+            ReadRecord::Snapshot(point) => self.continue_after(point.index),
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // What stood between is gone, and may have replaced what was read.
-                    self.begin_behind(index);
+                    // The segments in between are gone, and their entries may have replaced the buffered ones.
+                    self.continue_after(index);
                 }
             }
             ReadRecord::Entry(_) | ReadRecord::Clean => {}
         }
     }
 
-    /// Goes to the newest segment that begins before an entry; if there is none, to the oldest one.
+    /// Moves to the newest segment that starts at or before the entry `from`, or to the oldest segment if there is
+    /// none.
     fn seek(&mut self, from: u64) -> Result<(), DiskError> {
         self.entries.clear();
-        (self.place, self.next, self.committed) = (None, from, 0);
+        self.place = None;
+        self.next = from;
+        self.committed = 0;
+
         for (&sequence, name) in segments(&*self.disk, &self.folder)?.iter().rev() {
             let mut place = Place::open(&*self.disk, &self.folder, sequence, name)?;
             let Some(records) = place.next()? else { continue };
@@ -223,7 +241,7 @@ impl LogReader {
     }
 }
 
-/// Names of the segments, held ones included, by their sequence numbers.
+/// Returns the file names of all segments, including held ones, by sequence number.
 fn segments(disk: &dyn Disk, folder: &str) -> Result<BTreeMap<u64, String>, DiskError> {
     let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
     let sequence = |name: &str| sequence_of(name).or_else(|| held::numbers(name).map(|(sequence, _)| sequence));

@@ -1,14 +1,17 @@
-//! Reading a log back: which segments there are, where it ends, and what it says.
+//! Recovery: finds the segments of a log, replays their frames, and determines where the log ends.
 //!
-//! Changes nothing but the end of the last segment: the last frame is written again, and a torn one behind it is cut off.
-//! Invariants: bytes that a sync covered are either read as they were written, or refused with file and offset; only what
-//! follows the last whole frame is cut; what was read is durable when this returns, whatever an earlier sync came to.
+//! Recovery changes only the end of the last segment, where it rewrites the last frame and cuts off a torn frame after
+//! it. It guarantees the following:
+//!
+//! - Synced bytes are either read as they were written, or recovery fails and names the file and the offset.
+//! - Only bytes after the last valid frame are cut off.
+//! - Everything that was read is durable when recovery returns, even if an earlier sync failed.
 
 use super::format::{
     FIRST_FRAME_OFFSET, FORMAT_VERSION, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, HeaderError, ReadRecord,
     SEGMENT_HEADER_BYTES, SUCCEEDED, SegmentHeader, decode_frame, decode_records, frame_bytes,
 };
-use super::{Active, Identity, Recovered, Sealed, segment_path, sequence_of};
+use super::{Active, EntryId, Identity, Recovered, Sealed, Spare, segment_path, sequence_of};
 use crate::api::SnapshotPoint;
 use bytes::Bytes;
 use quorate_proto::quoratepb::LogEntry;
@@ -17,23 +20,22 @@ use quorate_store::error::DiskError;
 use std::io;
 use std::sync::Arc;
 
-/// What a folder holds, as the frames so far say.
+/// The state of a log, built up while its frames are replayed.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) recovered: Recovered,
     pub(super) sealed: Vec<Sealed>,
-    /// `None`: there is no log.
+    /// The newest segment, or `None` if the folder has no log.
     pub(super) active: Option<Active>,
-    /// Names and lengths.
-    pub(super) spares: Vec<(String, u64)>,
+    pub(super) spares: Vec<Spare>,
     pub(super) next_frame: u64,
-    /// Whether the log's start stems from a snapshot: entries never replace what that holds.
+    /// Whether the log starts at a snapshot. No entry may replace a part of a snapshot.
     start_is_snapshot: bool,
-    /// Whether a record was read. Until then, the first position counts.
+    /// Whether any record has been read. A position record sets the start of the log only if it is the first record.
     has_records: bool,
 }
 
-/// A segment in memory.
+/// A segment whose file has been read into memory.
 struct Segment {
     sequence: u64,
     path: String,
@@ -42,7 +44,15 @@ struct Segment {
     header: SegmentHeader,
 }
 
-/// Whose log a folder holds, by its oldest segment with a whole header; `None`: there is no log.
+/// A segment that has been replayed. The next segment must continue it.
+struct Replayed {
+    sequence: u64,
+    path: String,
+    /// File offset just after the last valid frame.
+    end: u64,
+}
+
+/// Returns the identity in the oldest segment that has a valid header, or `None` if the folder has no log.
 pub(super) fn identity_of(disk: &dyn Disk, folder: &str) -> Result<Option<Identity>, DiskError> {
     let mut damage = None;
     for sequence in sequences(disk, folder)? {
@@ -64,11 +74,13 @@ pub(super) fn decode_header(path: &str, bytes: &[u8]) -> Result<SegmentHeader, D
     })
 }
 
-/// Reads a folder's log.
+/// Replays a folder's whole log, and checks that it contains all committed entries.
 pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Found, DiskError> {
     let mut found = Found { next_frame: 1, ..Found::default() };
     replay_all(disk, folder, identity, 0, &mut found)?;
-    let (last, commit) = (found.recovered.last().0, found.recovered.hard_state.commit);
+
+    let last = found.recovered.last().index;
+    let commit = found.recovered.hard_state.commit;
     if let Some(active) = &found.active
         && commit > last
     {
@@ -78,43 +90,47 @@ pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Resu
     Ok(found)
 }
 
-/// What can be read of a log with a damaged segment.
+/// The readable part of a log that may have damaged segments.
 pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
-    /// The first damage; `None`: there is none.
+    /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// The segment that the part that was read begins with, if that is everything from there on.
+    /// Sequence number of the segment at which `recovered` starts. It is `None` if replay did not reach the end of the
+    /// log.
     pub(super) first_sequence: Option<u64>,
 }
 
-/// What a log says for a store that has applied `applied_index`: everything behind the damaged segments if the store has what
-/// they held, since a log can begin at any segment; else what stands in front of the first damage.
+/// Reads the part of a damaged log that is useful to a store at `applied_index`.
+///
+/// Replay can start at any segment. So if the store has applied all entries of the damaged segments, the result is the
+/// log after them. Otherwise the result is the log before the first damage.
 pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
-    let (mut first, mut damage) = (None, None);
+    let mut before_damage = None;
+    let mut damage = None;
     for sequence in sequences(disk, folder).unwrap_or_default() {
         let mut found = Found::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
-            // A segment without a frame does not stand for itself.
+            // Replay cannot start at a segment without frames, which records neither position nor hard state.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
                 return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
             Ok(()) => break,
             Err(error) => {
-                first.get_or_insert(found.recovered);
+                before_damage.get_or_insert(found.recovered);
                 damage.get_or_insert(error);
             }
         }
     }
-    Salvaged { recovered: first.unwrap_or_default(), damage, first_sequence: None }
+    Salvaged { recovered: before_damage.unwrap_or_default(), damage, first_sequence: None }
 }
 
-/// The segments that are there, ascending.
+/// Returns the sequence numbers of the segments in `folder`, in ascending order.
 pub(super) fn sequences(disk: &dyn Disk, folder: &str) -> Result<Vec<u64>, DiskError> {
     let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
     Ok(names.iter().filter_map(|name| sequence_of(name)).collect())
 }
 
-/// Reads the segments from a sequence number on, in order.
+/// Replays the segments from `from_sequence` on, in order.
 fn replay_all(
     disk: &dyn Disk,
     folder: &str,
@@ -123,9 +139,11 @@ fn replay_all(
     found: &mut Found,
 ) -> Result<(), DiskError> {
     let in_folder = |error| DiskError::io(folder, error);
-    // Names that a crash of the process alone left undurable must not vanish later.
+    // A process that crashed may have left file names that are not durable. Sync them, so that a later power cut cannot
+    // remove them.
     disk.sync_dir(folder).map_err(in_folder)?;
     let names = disk.list(folder).map_err(in_folder)?;
+
     for name in names.iter().filter(|name| name.ends_with(".spare")) {
         let path = format!("{folder}/{name}");
         let open = || {
@@ -133,28 +151,33 @@ fn replay_all(
             file.forget_cached();
             file.len()
         };
-        found.spares.push((name.clone(), open().map_err(|error| DiskError::io(&path, error))?));
+        let file_bytes = open().map_err(|error| DiskError::io(&path, error))?;
+        found.spares.push(Spare { name: name.clone(), file_bytes });
     }
+
     let numbers = names.iter().filter_map(|name| sequence_of(name));
     let sequences: Vec<u64> = numbers.filter(|&sequence| sequence >= from_sequence).collect();
-    let mut previous: Option<(u64, String, u64)> = None;
+    let mut previous: Option<Replayed> = None;
     for (position, &sequence) in sequences.iter().enumerate() {
         let is_last = position + 1 == sequences.len();
         let segment = load(disk, folder, sequence, identity, is_last)?;
+
         match &previous {
             None => found.next_frame = segment.header.first_frame,
-            Some((before, path, end)) => {
+            Some(Replayed { sequence: before, path, end }) => {
                 if sequence != before + 1 {
                     let what = format!("the segment behind it is {sequence:016x}: segments are missing");
                     return Err(DiskError::corrupt(path, *end, what));
                 }
-                // The next segment was made when this one was complete and synced.
+                // A segment is created only after the previous one is synced, so a missing frame is damage and not a
+                // torn write.
                 if segment.header.first_frame != found.next_frame {
                     let what = format!("frame {} is damaged", found.next_frame);
                     return Err(DiskError::corrupt(path, *end, what));
                 }
             }
         }
+
         let Frames { last, end, index_max } = replay_segment(&segment, found)?;
         let file_bytes = segment.bytes.len() as u64;
         if is_last {
@@ -165,11 +188,12 @@ fn replay_all(
         } else {
             found.sealed.push(Sealed { sequence, file_bytes, index_max });
         }
-        previous = Some((sequence, segment.path, end));
+        previous = Some(Replayed { sequence, path: segment.path, end });
     }
     Ok(())
 }
 
+/// Reads a segment into memory, and checks its header against the file's name and length and the member's identity.
 fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_last: bool) -> Result<Segment, DiskError> {
     let path = segment_path(folder, sequence);
     let read = || -> io::Result<(Arc<dyn DiskFile>, Vec<u8>)> {
@@ -182,6 +206,7 @@ fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_las
         Ok((file, bytes))
     };
     let (file, bytes) = read().map_err(|error| DiskError::io(&path, error))?;
+
     let header = decode_header(&path, &bytes)?;
     if header.sequence != sequence {
         let what = format!("the header is that of segment {:016x}: the file was renamed", header.sequence);
@@ -205,24 +230,26 @@ fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_las
     Ok(Segment { sequence, path, file, bytes: bytes.into(), header })
 }
 
-/// The frames of a segment.
+/// A summary of the valid frames in a segment.
 struct Frames {
-    /// Where the last one begins; `end` if there is none.
+    /// File offset of the last frame. It equals `end` if the segment has no frames.
     last: u64,
-    /// Where they end.
+    /// File offset just after the last frame.
     end: u64,
-    /// The highest index in them.
+    /// Highest index of an entry in the frames.
     index_max: u64,
 }
 
-/// Reads a segment's frames.
+/// Replays a segment's frames into `found`, up to the first frame that is invalid or out of sequence.
 fn replay_segment(segment: &Segment, found: &mut Found) -> Result<Frames, DiskError> {
     let mut offset = FIRST_FRAME_OFFSET;
-    let (mut last, mut index_max) = (offset, 0);
+    let mut last = offset;
+    let mut index_max = 0;
     while let Some((number, body)) = decode_frame(&segment.bytes, 0, &segment.header, offset) {
         if number != found.next_frame {
             break;
         }
+
         let length = frame_bytes(body.len());
         let Some(records) = decode_records(body) else {
             return Err(DiskError::corrupt(&segment.path, offset, "a frame holds what this release never writes"));
@@ -233,6 +260,7 @@ fn replay_segment(segment: &Segment, found: &mut Found) -> Result<Frames, DiskEr
             }
             found.take(record).map_err(|what| DiskError::corrupt(&segment.path, offset, what))?;
         }
+
         last = offset;
         offset += length;
         found.next_frame += 1;
@@ -240,7 +268,8 @@ fn replay_segment(segment: &Segment, found: &mut Found) -> Result<Frames, DiskEr
     Ok(Frames { last, end: offset, index_max })
 }
 
-/// Makes sure that behind the last whole frame neither a damaged one that was synced nor another segment followed.
+/// Checks that the log really ends at `end`, by scanning the rest of the segment. A later frame proves that a synced
+/// frame is damaged, and an end mark proves that a newer segment is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
     let length = segment.bytes.len() as u64;
     for offset in (end..length).step_by(FRAME_ALIGNMENT as usize) {
@@ -258,19 +287,23 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
     Ok(())
 }
 
-/// Frames of version 1 carry no mark, and recycled segments hold old bytes of clients, who may have forged some. A genuine end mark
-/// stands right behind the last frame, and so many frames as lie between need some room.
+/// Returns whether a frame of format version 1 that lies `distance` bytes after the end of the log can be genuine.
+///
+/// Such frames carry no mark, and a recycled segment contains old client values, which may imitate frames. A genuine
+/// end mark directly follows the last frame. Any other genuine frame leaves enough room for the frames numbered before
+/// it.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
 }
 
-/// Makes durable what was read, and cuts off a torn frame behind it.
+/// Makes the last frame durable, and cuts off a torn frame after it.
 ///
-/// After a failed write-back Linux calls the pages clean: they are read as if they were on the disk, and the next sync
-/// succeeds without writing them. Every frame but the last was followed by another, and so was synced. The last one may have
-/// been the one whose sync failed, and may still have come from memory, so it is written again. Of a torn frame the head is enough: without it the rest means
-/// nothing, and a disk that was full needs no room for this.
+/// After a failed write-back, Linux marks the pages clean: reads return them as if they were on the disk, and the next
+/// sync succeeds without writing them. Every frame except the last was synced successfully, because another frame
+/// follows it. The last frame may exist only in the page cache, so it is written again.
+///
+/// To cut off a torn frame, it is enough to zero its header. That also needs no new space on a full disk.
 fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     let length = segment.bytes.len() as u64;
     let mut bytes = segment.bytes.slice(last as usize..end.min(length) as usize).to_vec();
@@ -280,6 +313,7 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     if is_torn {
         bytes.resize((head_end - last) as usize, 0);
     }
+
     if !bytes.is_empty() {
         segment.file.write_at(&bytes, last)?;
     }
@@ -287,6 +321,7 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
 }
 
 impl Found {
+    /// Replays one record. Fails with a description if the record contradicts the log so far.
     fn take(&mut self, record: ReadRecord) -> Result<(), String> {
         let first = !std::mem::replace(&mut self.has_records, true);
         let log = &mut self.recovered;
@@ -304,7 +339,7 @@ impl Found {
                 log.start = SnapshotPoint { index, term, ..SnapshotPoint::default() };
             }
             ReadRecord::Position { index, term } => {
-                let (last_index, last_term) = log.last();
+                let EntryId { index: last_index, term: last_term } = log.last();
                 if (index, term) != (last_index, last_term) {
                     return Err(format!(
                         "the log should end at entry {index} of term {term}, but ends at {last_index} of {last_term}"
@@ -318,10 +353,11 @@ impl Found {
 
     fn take_entry(&mut self, entry: LogEntry) -> Result<(), String> {
         let log = &mut self.recovered;
-        let last = log.last().0;
+        let last = log.last().index;
         if entry.index > last + 1 {
             return Err(format!("entry {} follows entry {last}", entry.index));
         }
+
         if entry.index <= log.start.index {
             if self.start_is_snapshot || entry.index == 0 {
                 return Err(format!(
@@ -329,13 +365,15 @@ impl Found {
                     entry.index, log.start.index
                 ));
             }
-            // It replaced what an older segment held. That segment is gone, so the store has applied this far.
+            // This entry replaced an entry of an older segment. That segment was released, so the store has applied
+            // this index, and the log can start here.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());
         }
+
         log.entries.truncate((entry.index - log.start.index - 1) as usize);
-        // A copy: the segment's whole content must not live as long as its last entry.
+        // Copy the bytes, so that one entry does not keep the whole segment in memory.
         let (data, context) = (Bytes::copy_from_slice(&entry.data), Bytes::copy_from_slice(&entry.context));
         log.entries.push(LogEntry { data, context, ..entry });
         Ok(())

@@ -1,4 +1,4 @@
-//! What the log promises, against a disk that forgets.
+//! Tests the guarantees of the write-ahead log on a simulated disk that loses unsynced writes.
 
 mod reader;
 mod version1;
@@ -10,10 +10,10 @@ use quorate_proto::quoratepb::ConfState;
 use quorate_testing::{MemoryDisk, SeededRandom};
 
 const IDENTITY: Identity = Identity { cluster_id: 7, member_id: 1 };
-/// Room for a few frames.
+/// A segment size that holds only a few frames.
 const SEGMENT_BYTES: u64 = FIRST_FRAME_OFFSET + 1024;
 
-/// Marks differ from one opening to the next, as they do where the seed is random.
+/// Returns settings whose mark seed differs each time the log is opened, as a random seed does in production.
 fn config(disk: &MemoryDisk) -> WalConfig {
     WalConfig { segment_bytes: SEGMENT_BYTES, sync: true, keeps_spares: true, mark_seed: disk.operations() }
 }
@@ -40,7 +40,7 @@ fn point(index: u64, term: u64) -> SnapshotPoint {
     SnapshotPoint { index, term, conf_state: ConfState { voters: vec![1, 2, 3], ..ConfState::default() } }
 }
 
-/// What a log should hold.
+/// The expected contents of a log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     hard_state: HardState,
@@ -75,7 +75,7 @@ impl Model {
         self.entries.get(position as usize).map(|entry| entry.term)
     }
 
-    /// Whether this is what was recovered, when everything up to `truncated` may be gone.
+    /// Checks that `recovered` matches the model. Entries up to `truncated` may be missing.
     fn check(&self, recovered: &Recovered, truncated: u64) -> Result<(), String> {
         if recovered.hard_state != self.hard_state {
             return Err(format!("hard state {:?} instead of {:?}", recovered.hard_state, self.hard_state));
@@ -91,7 +91,8 @@ impl Model {
     }
 }
 
-/// A life of a log: growth, a change of mind, a large frame, a snapshot, and growth over several segments.
+/// Returns a sequence of writes: appends, replaced entries, an oversized frame, a snapshot, and appends that span
+/// several segments.
 fn life() -> Vec<Persist> {
     let hard_state = |term, commit| Some(HardState { term, vote: 1, commit });
     let mut life = vec![
@@ -108,7 +109,7 @@ fn life() -> Vec<Persist> {
     life
 }
 
-/// What the log holds after each step of a life, before the first one included.
+/// Returns the expected contents of the log before the first write and after each write.
 fn states(life: &[Persist]) -> Vec<Model> {
     let mut states = vec![Model::default()];
     for persist in life {
@@ -172,7 +173,7 @@ fn old_segments_go_and_come_back_as_spares() {
     assert!(recovered.start.index > 180, "little is left of what may go");
 }
 
-/// On a nearly full disk the spare files of the log are the only room that a member has left to start.
+/// On a nearly full disk, deleting the log's spare files is the only way for a member to get the space to start.
 #[test]
 fn spares_are_given_up_where_there_is_no_room() {
     let disk = MemoryDisk::new();
@@ -218,8 +219,8 @@ fn another_version_is_refused() {
     assert!(matches!(error, DiskError::Version { found: 9, supported: FORMAT_VERSION, .. }), "{error}");
 }
 
-/// Each segment gets an end mark when the next one exists. A log whose newest segment ends with such a mark has lost files:
-/// without the check its entries would vanish in silence.
+/// Each segment gets an end mark once the next segment exists. If the newest segment has an end mark, files were lost.
+/// Without this check their entries would vanish silently.
 #[test]
 fn a_missing_segment_is_noticed() {
     let disk = MemoryDisk::new();
@@ -237,7 +238,7 @@ fn a_missing_segment_is_noticed() {
     }
 }
 
-/// A segment's header holds the length of the file, so that a cut file is not taken for a log that ends there.
+/// A segment's header holds the length of the file, so that a truncated file is not mistaken for a shorter log.
 #[test]
 fn a_cut_segment_is_noticed() {
     let disk = MemoryDisk::new();
@@ -252,7 +253,8 @@ fn a_cut_segment_is_noticed() {
     }
 }
 
-/// A log that ends before what the store has applied is not the store's, unless that came from another member just now.
+/// A log that ends before the store's applied index does not belong to that store, unless the store has just come from
+/// another member.
 #[test]
 fn a_log_shorter_than_its_store_is_noticed() {
     let recovered = Recovered { entries: entries_of(1, 3, 2, 10).entries, ..Recovered::default() };
@@ -269,7 +271,8 @@ fn a_log_shorter_than_its_store_is_noticed() {
     }
 }
 
-/// Damage in front of what the store has applied is no loss: the log goes on without those segments. In the others it is.
+/// Damaged segments whose entries the store has applied are removed, and the log continues without them. Damage in any
+/// other segment is an error.
 #[test]
 fn damaged_segments_that_nobody_needs_are_given_up() {
     let disk = MemoryDisk::new();
@@ -309,7 +312,8 @@ fn damaged_segments_that_nobody_needs_are_given_up() {
     }
 }
 
-/// Power cuts at every write, sync and rename: what was acknowledged is there, and of the write under way all or nothing.
+/// Cuts the power at every write, sync and rename. Acknowledged writes must survive, and the write in progress must
+/// survive completely or not at all.
 #[test]
 fn a_power_cut_anywhere_loses_nothing_acknowledged() {
     let life = life();
@@ -339,7 +343,7 @@ fn a_power_cut_anywhere_loses_nothing_acknowledged() {
                 finished |= acknowledged == life.len();
             }
             disk.crash(seed);
-            // A second power cut, in the middle of the recovery.
+            // Cut the power again in the middle of recovery.
             disk.halt_after(seed % 4);
             drop(open(&disk));
             disk.crash(seed + 100);
@@ -351,7 +355,7 @@ fn a_power_cut_anywhere_loses_nothing_acknowledged() {
                 matches(&states[acknowledged]) || next.is_some_and(matches),
                 "cut {cut}, seed {seed}: {acknowledged} acknowledged, but {recovered:?}"
             );
-            // It goes on, and what was cut off never comes back.
+            // The log accepts new writes, and the torn tail never reappears.
             let mut model = if matches(&states[acknowledged]) {
                 states[acknowledged].clone()
             } else {
@@ -373,15 +377,15 @@ fn a_power_cut_anywhere_loses_nothing_acknowledged() {
     assert!(cut > 40, "only {cut} places to cut");
 }
 
-/// A crash between a new segment and its first frame: the segment must tell the hard state all the same, since the older
-/// ones go.
+/// A crash leaves a new segment without its first frame. The hard state must survive even if the log is then truncated.
 #[test]
 fn a_segment_without_a_frame_does_not_lose_the_vote() {
     let disk = MemoryDisk::new();
     let (mut wal, _) = open(&disk).expect("a new log opens");
     let hard_state = HardState { term: 4, vote: 2, commit: 0 };
     wal.append(&[Persist { hard_state: Some(hard_state), ..entries_of(1, 1, 1, 700) }]).expect("the disk works");
-    // Header, sync, rename and sync of the folder are done; the frame is not.
+    // The disk halts after the header write, its sync, the rename and the folder sync, just before the frame is
+    // written.
     disk.halt_after(4);
     assert!(wal.append(&[entries_of(2, 1, 1, 500)]).is_err());
     disk.crash(1);
@@ -409,8 +413,9 @@ fn a_failed_write_or_sync_ends_all_writing() {
     }
 }
 
-/// After a failed sync Linux reads what it could not write from memory, and calls it clean: the next sync succeeds without it.
-/// A member counts the frames that it finds at its start as durable, so the last one must be written again.
+/// After a failed sync, Linux serves the unwritten pages from memory and marks them clean, so the next sync succeeds
+/// without writing them. A member treats every frame that it finds at startup as durable, so recovery must write the
+/// last frame again.
 #[test]
 fn what_a_failed_sync_left_in_memory_is_written_again() {
     let disk = MemoryDisk::new();
@@ -428,8 +433,8 @@ fn what_a_failed_sync_left_in_memory_is_written_again() {
     }
 }
 
-/// A client may send what it will, the log's own bytes of a moment ago included: nothing of that is a frame, whatever is left of it
-/// in a recycled segment, and wherever a crash cuts the newest frame.
+/// A client's value may contain anything, even a copy of the log's own recent bytes. Such a value is never mistaken for
+/// a frame, neither as a leftover in a recycled segment nor in a frame that a crash has torn.
 #[test]
 fn pieces_of_the_log_in_values_are_no_frames() {
     for seed in 0..60 {
@@ -441,7 +446,7 @@ fn pieces_of_the_log_in_values_are_no_frames() {
             let paths = disk.paths();
             let path = &paths[random.below(paths.len() as u64) as usize];
             let frames = disk.contents(path).expect("it is there").split_off(FIRST_FRAME_OFFSET as usize);
-            // At every alignment.
+            // Shift the copied frames to every possible alignment.
             let data = [&vec![0; index as usize % 8], &frames[..500]].concat();
             let persist =
                 Persist { entries: vec![LogEntry { data: data.into(), ..entry(index, 1, 0) }], ..Persist::default() };
@@ -465,8 +470,9 @@ fn pieces_of_the_log_in_values_are_no_frames() {
     }
 }
 
-/// A leader ignores what an earlier process of a member sent. The number of a process comes from the log, since a wall clock
-/// may be set back. It is above all earlier ones, and above the time of day in nanoseconds, which older releases use.
+/// A leader ignores messages from earlier processes of a member, which it recognizes by their incarnation number. The
+/// number comes from the log, because a wall clock may be set back. It exceeds all earlier numbers, and also the wall
+/// clock in nanoseconds, which older releases use.
 #[test]
 fn lives_are_told_apart_without_a_clock() {
     let disk = MemoryDisk::new();
@@ -481,10 +487,11 @@ fn lives_are_told_apart_without_a_clock() {
     }
 }
 
-/// Flips bits, one at a time: the log is refused, or only the last frame is missing, or the bit did not matter.
+/// Flips one bit at a time, and checks that the log is refused, loses only its last frame, or is unaffected. Returns
+/// how often the log was refused.
 fn flip_everywhere(disk: &MemoryDisk, states: &[Model], clean: bool) -> usize {
     let full = states.last().expect("there are states");
-    // The clean mark is a frame of its own: without it everything else is still there.
+    // The clean mark is a frame of its own, so losing it loses no data.
     let shorter = if clean { full } else { &states[states.len() - 2] };
     let mut refused = 0;
     for path in disk.paths() {
@@ -492,7 +499,7 @@ fn flip_everywhere(disk: &MemoryDisk, states: &[Model], clean: bool) -> usize {
         for position in 0..bytes.len() {
             let used = bytes[position] != 0 || position < 64;
             for bit in 0..8 {
-                // Of the empty places a sample is enough.
+                // In unused bytes, one bit per byte is enough.
                 if !used && bit != position % 8 {
                     continue;
                 }
@@ -569,7 +576,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Any sequence of steps leaves what a vector would hold.
+    /// After any sequence of steps, the log holds the same entries as a vector in memory.
     #[test]
     fn a_log_is_a_vector_that_lasts(steps in prop::collection::vec(step(), 1..60)) {
         let disk = MemoryDisk::new();
@@ -629,7 +636,7 @@ proptest! {
         prop_assert_eq!(model.check(&recovered, truncated), Ok(()));
     }
 
-    /// Whatever bytes a folder holds, opening it returns.
+    /// Opening a log never panics, whatever bytes its segment holds.
     #[test]
     fn garbage_never_panics(seed: u64, length in 0..9000usize, keep_header: bool) {
         let disk = MemoryDisk::new();

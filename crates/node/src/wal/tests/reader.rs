@@ -1,4 +1,4 @@
-//! Reading the log while it is written, for a backup.
+//! Tests of `LogReader`, which reads the log for a backup while the log is being written.
 
 use super::{SEGMENT_BYTES, entries_of, entry, open, point};
 use crate::api::{HardState, Persist};
@@ -17,8 +17,8 @@ fn indexes(entries: &[LogEntry]) -> Vec<u64> {
     entries.iter().map(|entry| entry.index).collect()
 }
 
-/// A leader's last entries may be replaced by the next one's: of those nothing may get into a backup. Whatever the log gives up in
-/// the meantime is held.
+/// A new leader may replace the last entries of the previous leader, and no replaced entry may get into a backup.
+/// Segments that the log releases in the meantime are held for the reader.
 #[test]
 fn a_reader_gives_each_committed_entry_once_and_never_a_replaced_one() {
     let (mut read_held, mut replaced) = (0, 0);
@@ -37,10 +37,10 @@ fn a_reader_gives_each_committed_entry_once_and_never_a_replaced_one() {
             let first = log.len() as u64 + 1;
             let persist = entries_of(first, 1 + random.below(3), term, random.below(500) as usize);
             log.extend(persist.entries.iter().cloned());
-            // The frame may say itself that its entries are committed.
-            let told = if random.one_in(2) { log.len() as u64 } else { committed };
-            committed = committed.max(told);
-            append(&mut wal, Persist { hard_state: Some(HardState { term, vote: 1, commit: told }), ..persist });
+            // A frame's commit index may cover the entries in the same frame.
+            let recorded = if random.one_in(2) { log.len() as u64 } else { committed };
+            committed = committed.max(recorded);
+            append(&mut wal, Persist { hard_state: Some(HardState { term, vote: 1, commit: recorded }), ..persist });
             committed = committed.max(first + random.below(log.len() as u64 + 1 - first));
             wal.hold(given + 1, 1 << 20).expect("the disk works");
             wal.truncate(committed.saturating_sub(2)).expect("the disk works");
@@ -73,7 +73,7 @@ fn what_is_gone_is_passed_over() {
     }
     let mut reader = LogReader::new(Arc::new(disk.clone()), "wal");
     assert_eq!(indexes(&reader.read(1, 2, ALL).expect("it reads")), [1, 2]);
-    // Room for two segments only.
+    // The size limit allows only two held segments.
     wal.hold(3, 2 * SEGMENT_BYTES).expect("the disk works");
     wal.truncate(9).expect("the disk works");
     assert_eq!(wal.held_bytes(), 2 * SEGMENT_BYTES);
@@ -81,7 +81,7 @@ fn what_is_gone_is_passed_over() {
     append(&mut wal, entries_of(11, 2, 1, 10));
     append(&mut wal, Persist { hard_state: Some(HardState { term: 1, vote: 1, commit: 12 }), ..Persist::default() });
     append(&mut wal, Persist { snapshot: Some(point(20, 2)), ..entries_of(21, 1, 2, 10) });
-    // Never in one piece, which would pass for the whole log between its ends.
+    // A read stops at the gap. A single result that spanned the gap would look like a complete log.
     assert_eq!(indexes(&reader.read(11, 21, ALL).expect("it reads")), [11, 12]);
     assert_eq!(indexes(&reader.read(13, 21, ALL).expect("it reads")), [21]);
     wal.hold(u64::MAX, 0).expect("the disk works");

@@ -1,10 +1,11 @@
-//! Logs of version 1, as releases up to 0.1.0 wrote them: they are read, and go on in a segment of the present version.
+//! Tests with logs of format version 1, which releases up to 0.1.0 wrote. Such a log is read, and then continues in a
+//! segment of the current version.
 
 use super::*;
 
 const FRAME_MAGIC: &[u8; 4] = b"QFrm";
 
-/// A frame of version 1 with the body of one that is written today.
+/// Encodes a frame of version 1. Its body is the same as in the current version.
 fn frame(sequence: u64, number: u64, records: &[Record<&LogEntry>]) -> Vec<u8> {
     let mut buffer = Vec::new();
     format::encode_frame(&mut buffer, Frame { mark: 0, offset: 0, number }, records.iter());
@@ -26,7 +27,7 @@ fn header(sequence: u64, first_frame: u64) -> Vec<u8> {
     bytes
 }
 
-/// Two segments with an entry each, `rest` behind the second one's frame.
+/// Builds a version 1 log of two segments with one entry each. The bytes `rest` follow the frame in the second segment.
 fn old_log(rest: &[u8]) -> (MemoryDisk, Model) {
     let disk = MemoryDisk::new();
     disk.create_folder("wal").expect("the disk works");
@@ -62,7 +63,7 @@ fn an_old_log_is_read_and_goes_on() {
         model.append(&more);
         disk.crash(round);
     }
-    // Nothing is written to the old segments any more.
+    // New frames go to a new segment, never to a segment of version 1.
     let newest = disk.contents(&segment_path("wal", 3)).expect("it went on in another segment");
     assert_eq!(newest[8], FORMAT_VERSION as u8);
     let (mut wal, _) = open(&disk).expect("it opens");
@@ -70,7 +71,8 @@ fn an_old_log_is_read_and_goes_on() {
     assert!(disk.contents(&segment_path("wal", 2)).is_none(), "old segments go like others");
 }
 
-/// A recycled segment ends in old bytes of clients. Those may hold anything, and the frames of version 1 cannot tell.
+/// The tail of a recycled segment holds old client values. They may imitate frames, since version 1 has no mark to
+/// distinguish them.
 #[test]
 fn forged_frames_of_a_client_are_no_damage() {
     for forged in [SUCCEEDED, SUCCEEDED - 1, 1 << 40, 500] {
