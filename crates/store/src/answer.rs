@@ -1,7 +1,8 @@
-//! Answers to writes and transactions. What they show of the store stays on the disk until it is sent.
+//! Replies to writes and transactions. The key-values in a reply stay on disk until they are sent.
 //!
-//! A transaction of a few kilobytes can answer with the whole store a thousand times over. So its answer holds positions, and its bytes
-//! are made piece by piece while the client takes them. The lengths that stand in front of each part are known from the index.
+//! A transaction of a few kilobytes can ask for the whole store a thousand times. So a reply holds only the locations
+//! of records, and is encoded piece by piece while the client receives it. Protobuf needs the length of each message
+//! before its contents; these lengths are computed from the key index.
 
 use crate::encode::{put_varint, varint_length};
 use crate::error::Error;
@@ -11,7 +12,7 @@ use quorate_proto::etcdserverpb::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse,
 };
 
-/// Tag of `header`, which each answer begins with.
+/// Tag of `header`, the first field of every response.
 const TAG_HEADER: u8 = 0x0a;
 /// Tag of `ResponseHeader.revision`.
 const TAG_REVISION: u8 = 0x18;
@@ -27,7 +28,7 @@ const TAG_DELETED: u8 = 0x10;
 /// Tags of `TxnResponse.succeeded` and `responses`.
 const TAG_SUCCEEDED: u8 = 0x10;
 const TAG_RESPONSES: u8 = 0x1a;
-/// Tags of the kinds of `ResponseOp`.
+/// Tags of the variants of `ResponseOp`.
 const TAG_RANGE: u8 = 0x0a;
 const TAG_PUT: u8 = 0x12;
 const TAG_DELETE_RANGE: u8 = 0x1a;
@@ -36,46 +37,46 @@ const TAG_TXN: u8 = 0x22;
 /// The answer to a put.
 #[derive(Clone, Debug)]
 pub struct PutAnswer {
-    /// The store's revision behind it.
+    /// The store's revision after the put.
     pub revision: i64,
-    /// What the key held before, if that was asked for: one item at the most.
+    /// The previous key-value, if the request set `prev_kv` and the key existed. Holds at most one item.
     pub previous: Option<Box<RangeItems>>,
 }
 
 /// The answer to a deletion.
 #[derive(Clone, Debug)]
 pub struct DeleteAnswer {
-    /// The store's revision behind it.
+    /// The store's revision after the deletion.
     pub revision: i64,
-    /// Keys deleted.
+    /// Number of deleted keys.
     pub deleted: i64,
-    /// What they held, if that was asked for.
+    /// The deleted key-values, if the request set `prev_kv` and any key was deleted.
     pub previous: Option<Box<RangeItems>>,
 }
 
 /// The answer to a transaction.
 #[derive(Clone, Debug)]
 pub struct TxnAnswer {
-    /// The store's revision behind it; 0 within another transaction, as in etcd.
+    /// The store's revision after the transaction; 0 for a nested transaction, as in etcd.
     pub revision: i64,
     /// Whether all comparisons held.
     pub succeeded: bool,
-    /// What the operations of the branch answered, in their order.
+    /// The answers to the operations of the chosen branch, in order.
     pub operations: Vec<OperationAnswer>,
 }
 
-/// What one operation of a transaction answered.
+/// The answer to one operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum OperationAnswer {
-    /// An operation without a kind.
+    /// The empty answer to an operation whose `request` field is not set.
     Nothing,
-    /// Of a range.
+    /// The answer to a range.
     Range(RangeReply),
-    /// Of a put.
+    /// The answer to a put.
     Put(PutAnswer),
-    /// Of a deletion.
+    /// The answer to a deletion.
     DeleteRange(DeleteAnswer),
-    /// Of a nested transaction.
+    /// The answer to a nested transaction.
     Txn(TxnAnswer),
 }
 
@@ -84,13 +85,13 @@ fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 impl PutAnswer {
-    /// The message, read now. Its header holds the revision only.
+    /// Reads the previous key-value and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<PutResponse, Error> {
         let previous = self.previous.map(|items| items.decode()).transpose()?;
         Ok(PutResponse { header: header(self.revision), prev_kv: previous.and_then(|mut items| items.pop()) })
     }
 
-    /// The fields behind the header.
+    /// Returns a streaming encoder for the fields after the header.
     pub fn into_fields(self) -> AnswerFields {
         AnswerFields::of(|fields| self.write(fields))
     }
@@ -101,13 +102,13 @@ impl PutAnswer {
 }
 
 impl DeleteAnswer {
-    /// The message, read now. Its header holds the revision only.
+    /// Reads the deleted key-values and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<DeleteRangeResponse, Error> {
         let prev_kvs = self.previous.map_or(Ok(Vec::new()), |items| items.decode())?;
         Ok(DeleteRangeResponse { header: header(self.revision), deleted: self.deleted, prev_kvs })
     }
 
-    /// The fields behind the header.
+    /// Returns a streaming encoder for the fields after the header.
     pub fn into_fields(self) -> AnswerFields {
         AnswerFields::of(|fields| self.write(fields))
     }
@@ -119,13 +120,13 @@ impl DeleteAnswer {
 }
 
 impl TxnAnswer {
-    /// The message, read now. Its header holds the revision only.
+    /// Reads all key-values and builds the response in memory. Only the revision is set in its header.
     pub fn into_response(self) -> Result<TxnResponse, Error> {
         let responses = self.operations.into_iter().map(OperationAnswer::into_response).collect::<Result<_, _>>()?;
         Ok(TxnResponse { header: header(self.revision), succeeded: self.succeeded, responses })
     }
 
-    /// The fields behind the header.
+    /// Returns a streaming encoder for the fields after the header.
     pub fn into_fields(self) -> AnswerFields {
         AnswerFields::of(|fields| self.write(fields))
     }
@@ -183,28 +184,31 @@ impl OperationAnswer {
     }
 }
 
-/// Encoded fields, and records to be read in between.
+/// A part of an encoded response: either finished bytes, or key-values that are read when they are sent.
 enum Piece {
-    /// The last byte first.
+    /// Encoded fields, with their bytes in reverse order.
     Bytes(Vec<u8>),
     Items(RangeItems),
 }
 
-/// Writes a message from its end to its beginning, so that each length is known when its place is reached.
+/// Encodes a protobuf message back to front, so that the length of each nested message is known when its prefix is
+/// written.
 #[derive(Default)]
 struct Backwards {
-    /// The last piece first.
+    /// The pieces of the message, in reverse order.
     pieces: Vec<Piece>,
-    /// Bytes of all pieces.
+    /// Total encoded length of all pieces.
     bytes: u64,
 }
 
 impl Backwards {
+    /// Prepends a tag and a varint.
     fn put(&mut self, tag: u8, number: u64) {
         let mut encoded = [tag; 11];
         put_varint(&mut &mut encoded[1..], number);
         let length = 1 + varint_length(number);
         let reversed = encoded[..length].iter().rev();
+
         self.bytes += length as u64;
         match self.pieces.last_mut() {
             Some(Piece::Bytes(bytes)) => bytes.extend(reversed),
@@ -212,6 +216,7 @@ impl Backwards {
         }
     }
 
+    /// Prepends an integer field, unless it is 0.
     fn number(&mut self, tag: u8, number: u64) {
         if number != 0 {
             self.put(tag, number);
@@ -225,10 +230,11 @@ impl Backwards {
         }
     }
 
+    /// Prepends a nested message whose fields `write` prepends.
     fn message(&mut self, tag: u8, write: impl FnOnce(&mut Self)) {
-        let behind = self.bytes;
+        let bytes_after = self.bytes;
         write(self);
-        self.put(tag, self.bytes - behind);
+        self.put(tag, self.bytes - bytes_after);
     }
 
     fn header(&mut self, revision: i64) {
@@ -236,9 +242,9 @@ impl Backwards {
     }
 }
 
-/// What stands behind the header of an answer, encoded while it is taken.
+/// A streaming encoder for the fields that follow the header of a response.
 pub struct AnswerFields {
-    /// The next piece last.
+    /// The remaining pieces, as a stack: the piece to send next is last.
     pieces: Vec<Piece>,
     bytes: u64,
 }
@@ -250,12 +256,13 @@ impl AnswerFields {
         Self { pieces: backwards.pieces, bytes: backwards.bytes }
     }
 
-    /// Bytes that all `next_encoded` calls append together.
+    /// Returns the total number of bytes that all calls of `next_encoded` append.
     pub fn encoded_bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// As [`RangeItems::next_encoded`].
+    /// Appends encoded fields to `out` until it holds at least `bytes_max` bytes or the response ends. Returns whether
+    /// more bytes remain.
     pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
         while out.len() < bytes_max
             && let Some(piece) = self.pieces.last_mut()
@@ -282,12 +289,12 @@ impl AnswerFields {
         })
     }
 
-    /// As [`RangeItems::awaits_repair`].
+    /// Returns whether a record that could not be read may be repaired soon; see [`RangeItems::awaits_repair`].
     pub fn awaits_repair(&self) -> bool {
         self.items().next_back().is_some_and(RangeItems::awaits_repair)
     }
 
-    /// The memory that the answer takes until it is sent, in bytes.
+    /// Returns the bytes of memory that the answer occupies until it is sent.
     pub fn held_bytes(&self) -> usize {
         let of_piece = |piece: &Piece| match piece {
             Piece::Bytes(bytes) => bytes.capacity(),
@@ -296,7 +303,7 @@ impl AnswerFields {
         self.pieces.iter().map(|piece| size_of::<Piece>() + of_piece(piece)).sum()
     }
 
-    /// What is kept open for the answer.
+    /// Returns the segment files that the answer keeps open.
     pub fn kept_files(&self) -> KeptFiles {
         self.items().map(RangeItems::kept_files).collect()
     }

@@ -1,4 +1,8 @@
-//! Commands: what each one does to the state. The one place that decides.
+//! Applies commands to the replicated state.
+//!
+//! The outcome of every command is decided here. The decision depends only on the state and the log entry, so every
+//! member reaches the same outcome. A command is first checked against the alarms, its user's permissions and its
+//! allowance (see `cost`), in this order. A command that fails one of these checks changes nothing.
 
 use crate::answer::TxnAnswer;
 use crate::auth::{Act, Changed};
@@ -8,48 +12,58 @@ use crate::downgrade;
 use crate::error::{DiskError, Error};
 use crate::feature_level::FeatureLevel;
 use crate::integrity::Verdict;
+use crate::lease::Renewal;
 use crate::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
 use crate::range::KeyRange;
 use crate::revlog::RevLog;
-use crate::state::{Core, State};
+use crate::state::{Alarm, Core, State};
 use crate::txn::{self, Failure};
 use crate::watch::EventRecord;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest, TxnRequest};
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, DigestReport, LeaseExpire, MemberPublish, V2Change, V2Expire, V2Shift};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// On whose behalf a command is applied.
+/// The party that issued a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
-    /// The cluster, by itself.
+enum Issuer {
+    /// The cluster itself, without a client's request.
     Cluster,
-    /// Somebody outside.
+    /// A client of the API.
     Client,
 }
 
-/// What applying needs at hand.
+/// A compaction command that was applied.
+pub(crate) struct AppliedCompaction {
+    /// The compact revision before the command; -1 if there was none.
+    pub(crate) previous: i64,
+    /// The compact revision after the command.
+    pub(crate) revision: i64,
+}
+
+/// Applies the commands of one log entry while the store's write lock is held.
 pub(crate) struct Applier<'a> {
     pub(crate) core: &'a Arc<Core>,
     pub(crate) state: &'a mut State,
     pub(crate) log: &'a mut RevLog,
-    /// Where events go; `None` when nobody watches.
+    /// Collects the events for watchers; `None` if there are no watchers.
     pub(crate) events: Option<&'a mut Vec<EventRecord>>,
     pub(crate) scratch: &'a mut Vec<u8>,
     pub(crate) outcome: &'a mut Outcome,
-    /// The entry's index.
+    /// Index of the log entry.
     pub(crate) index: u64,
-    /// The entry's term.
+    /// Term of the log entry.
     pub(crate) term: u64,
-    /// Compactions: the compact revision before and after each.
-    pub(crate) compacted: &'a mut Vec<(i64, i64)>,
+    /// Collects the compactions of the entry, whose background work starts after the entry.
+    pub(crate) compacted: &'a mut Vec<AppliedCompaction>,
 }
 
 impl Applier<'_> {
-    /// Applies one command; its caller's answer goes into the outcome when `answer` says that the caller waits here.
+    /// Applies one command. If `answer` is true, the caller waits at this member, and its reply is added to the
+    /// outcome.
     pub(crate) fn apply(&mut self, command: &Command, answer: bool) -> Result<(), DiskError> {
         let operation = command.operation.as_ref();
         let refusal = operation.and_then(|operation| self.alarm_against(operation)).or_else(|| {
@@ -64,10 +78,11 @@ impl Applier<'_> {
         let body = if let Some(error) = refusal {
             Err(error)
         } else {
-            let asks = command.caller.as_ref().is_some_and(|caller| caller.cluster);
-            match self.operate(operation, answer, if asks { Asker::Cluster } else { Asker::Client }) {
+            let is_cluster = command.caller.as_ref().is_some_and(|caller| caller.cluster);
+            match self.operate(operation, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
                 Ok(body) => Ok(Reply { revision: self.state.revision, body }),
-                // A record that only this member cannot read: to go on without the command would make its state another.
+                // Other members can probably read the record. If this member skipped the command, its state would
+                // diverge from theirs.
                 Err(Failure::Outcome(Error::Corrupt)) => {
                     return Err(DiskError::corrupt("store", 0, "a transaction cannot read a record that it names"));
                 }
@@ -75,6 +90,7 @@ impl Applier<'_> {
                 Err(Failure::Disk(error)) => return Err(error),
             }
         };
+
         self.outcome.operations.count(operation, body.is_ok());
         if answer {
             self.outcome.replies.push((command.id, body));
@@ -82,7 +98,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// What a raised alarm refuses. As in etcd it comes before the question who asks.
+    /// Returns the error with which an active alarm refuses the operation. As in etcd, alarms are checked before
+    /// permissions.
     fn alarm_against(&self, operation: &Operation) -> Option<Error> {
         if self.state.alarms.is_empty() {
             return None;
@@ -93,7 +110,7 @@ impl Applier<'_> {
         (self.state.is_alarmed_full() && takes_space(operation)).then_some(Error::NoSpace)
     }
 
-    fn operate(&mut self, operation: Option<&Operation>, answer: bool, asker: Asker) -> Result<ReplyBody, Failure> {
+    fn operate(&mut self, operation: Option<&Operation>, answer: bool, issuer: Issuer) -> Result<ReplyBody, Failure> {
         match operation {
             Some(Operation::Put(request)) => self.put(request, answer),
             Some(Operation::DeleteRange(request)) => {
@@ -112,13 +129,13 @@ impl Applier<'_> {
             }
             Some(Operation::LeaseRevoke(request)) => self.end_lease(request.id),
             Some(Operation::LeaseRenew(request)) => {
-                let (ttl_s, renewals) = self.state.leases.renew(request.id)?;
+                let Renewal { ttl_s, renewals } = self.state.leases.renew(request.id)?;
                 self.note_lease(0x12, request.id);
                 self.outcome.leases.push(LeaseChange::Renewed { id: request.id, renewals });
                 Ok(ReplyBody::Lease { id: request.id, ttl_s })
             }
             Some(Operation::LeaseExpire(request)) => self.expire(request),
-            Some(Operation::Alarm(request)) => Ok(self.alarm(request, asker)),
+            Some(Operation::Alarm(request)) => Ok(self.alarm(request, issuer)),
             Some(Operation::MemberPublish(request)) => Ok(self.publish(request)),
             Some(Operation::DowngradeSet(request)) => self.set_downgrade(&request.target),
             Some(Operation::ClusterVersionSet(request)) => {
@@ -141,7 +158,7 @@ impl Applier<'_> {
                 | Operation::AuthRoleRevokePermission(_)
                 | Operation::AuthTokenKeySet(_)),
             ) => self.change_auth(change),
-            // Such a change has an entry of its own; in a batch it is nobody's.
+            // A membership change has a log entry of its own. Inside a batch of commands it is ignored.
             Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
             None => Err(Error::UnknownCommand.into()),
             Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
@@ -153,8 +170,9 @@ impl Applier<'_> {
                 self.outcome.digest_asked = Some((self.index, self.state.digest));
                 Ok(ReplyBody::Done)
             }
-            Some(Operation::DigestReport(report)) => Ok(self.judge(report)),
-            // These are no part of the digest: members of earlier releases keep none of them.
+            Some(Operation::DigestReport(report)) => Ok(self.record_digest(report)),
+            // Time marks and backup commands are not part of the digest, because members of earlier releases do not
+            // store them.
             Some(Operation::TimeMark(mark)) => {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
@@ -178,7 +196,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Runs changes and counts them.
+    /// Calls `run` with a new `Change`, and adds its puts and deletions to the counters.
     fn change<T>(&mut self, run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>) -> Result<T, Failure> {
         let mut change = Change::new(self.state, self.log, self.events.as_deref_mut(), self.scratch);
         let result = run(&mut change);
@@ -188,6 +206,7 @@ impl Applier<'_> {
         result
     }
 
+    /// Adds a lease event to the digest. `kind` distinguishes grants, renewals and revocations.
     fn note_lease(&mut self, kind: u8, id: i64) {
         let mut bytes = [kind; 9];
         bytes[1..].copy_from_slice(&id.to_be_bytes());
@@ -204,10 +223,13 @@ impl Applier<'_> {
 
     fn txn(&mut self, request: &TxnRequest, answer: bool) -> Result<ReplyBody, Failure> {
         self.core.counters.txns.fetch_add(1, Relaxed);
+
+        // Everything that can refuse the transaction runs before the first change, because there is no rollback.
         let steps = txn::choose(self.state, request)?;
         txn::check(self.state, &steps)?;
         let core = self.core;
         txn::read_ahead(core, self.state, &steps, answer)?;
+
         let answered = self.change(|change| txn::execute(core, change, &steps, answer))?;
         Ok(ReplyBody::Txn(Box::new(TxnAnswer { revision: self.state.revision, ..answered })))
     }
@@ -219,7 +241,8 @@ impl Applier<'_> {
         if revision > self.state.revision {
             return Err(Error::FutureRevision.into());
         }
-        self.compacted.push((self.state.compact_revision, revision));
+
+        self.compacted.push(AppliedCompaction { previous: self.state.compact_revision, revision });
         self.state.compact_revision = revision;
         self.state.times.compact(revision);
         self.state.digest(&revision.to_be_bytes());
@@ -235,33 +258,38 @@ impl Applier<'_> {
             }
             Ok(())
         })?;
+
         self.core.counters.leases_revoked.fetch_add(1, Relaxed);
         self.outcome.leases.push(LeaseChange::Ended { id });
         Ok(ReplyBody::Done)
     }
 
-    /// The leader's word counts only in its own term, and only if nobody renewed the lease after it looked.
+    /// Ends a lease that the leader found expired. The command is ignored if its term differs from the entry's term, or
+    /// if the lease was renewed after the leader's check.
     fn expire(&mut self, request: &LeaseExpire) -> Result<ReplyBody, Failure> {
-        let stands = request.term == self.term
+        let is_current = request.term == self.term
             && self.state.leases.get(request.id).is_some_and(|lease| lease.renewals == request.renewals);
-        if !stands {
+        if !is_current {
             return Ok(ReplyBody::Done);
         }
+
         self.core.counters.leases_expired.fetch_add(1, Relaxed);
         self.end_lease(request.id)
     }
 
-    /// A member's word in a round of digests: whoever differs from the majority is named.
-    fn judge(&mut self, report: &DigestReport) -> ReplyBody {
+    /// Records a member's digest in the current round, and raises a CORRUPT alarm for each member that differs from the
+    /// majority.
+    fn record_digest(&mut self, report: &DigestReport) -> ReplyBody {
         let State { digest_round, members, .. } = &mut *self.state;
         let named = match digest_round.take(report, members) {
             Verdict::None => return ReplyBody::Done,
             Verdict::Differing(members) => members,
-            // etcd names nobody then, too: the cluster as a whole is in doubt.
+            // There is no majority. As in etcd, member id 0 stands for the whole cluster.
             Verdict::Undecidable => vec![0],
         };
+
         for member in named {
-            let alarm = (member, AlarmType::Corrupt as i32);
+            let alarm = Alarm { member_id: member, kind: AlarmType::Corrupt as i32 };
             if self.state.alarms.insert(alarm) {
                 self.state.own_alarms.insert(alarm);
             }
@@ -271,27 +299,28 @@ impl Applier<'_> {
         ReplyBody::Done
     }
 
-    /// What a client raised, a client clears: the cluster by itself takes back only what it raised by itself.
-    fn alarm(&mut self, request: &AlarmRequest, asker: Asker) -> ReplyBody {
-        let named = |alarm: &(u64, i32)| AlarmMember { member_id: alarm.0, alarm: alarm.1 };
+    /// Raises, clears or lists alarms. A client may clear any alarm, but the cluster clears only the alarms that it
+    /// raised itself.
+    fn alarm(&mut self, request: &AlarmRequest, issuer: Issuer) -> ReplyBody {
+        let requested = Alarm { member_id: request.member_id, kind: request.alarm };
         let none = AlarmType::None as i32;
         let alarms = match AlarmAction::try_from(request.action) {
-            // What a removed member still had on its way: nobody else is full for it.
+            // The member was removed while its alarm was in flight. Its lack of space must not block the remaining
+            // members.
             Ok(AlarmAction::Activate)
-                if asker == Asker::Cluster && self.state.members.get(request.member_id).is_none() =>
+                if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
             {
                 Vec::new()
             }
             Ok(AlarmAction::Activate) if request.alarm != none => {
-                let alarm = (request.member_id, request.alarm);
-                let is_new = self.state.alarms.insert(alarm);
-                match asker {
-                    Asker::Cluster if is_new => drop(self.state.own_alarms.insert(alarm)),
-                    Asker::Cluster => {}
-                    Asker::Client => drop(self.state.own_alarms.remove(&alarm)),
+                let is_new = self.state.alarms.insert(requested);
+                match issuer {
+                    Issuer::Cluster if is_new => drop(self.state.own_alarms.insert(requested)),
+                    Issuer::Cluster => {}
+                    Issuer::Client => drop(self.state.own_alarms.remove(&requested)),
                 }
                 self.outcome.alarms_changed = true;
-                vec![named(&(request.member_id, request.alarm))]
+                vec![requested.to_proto()]
             }
             Ok(AlarmAction::Deactivate) => {
                 let all = request.member_id == 0 && request.alarm == none;
@@ -299,8 +328,8 @@ impl Applier<'_> {
                     .state
                     .alarms
                     .iter()
-                    .filter(|alarm| all || **alarm == (request.member_id, request.alarm))
-                    .filter(|alarm| asker == Asker::Client || self.state.own_alarms.contains(*alarm))
+                    .filter(|alarm| all || **alarm == requested)
+                    .filter(|alarm| issuer == Issuer::Client || self.state.own_alarms.contains(*alarm))
                     .copied()
                     .collect();
                 for alarm in &gone {
@@ -308,11 +337,11 @@ impl Applier<'_> {
                     self.state.own_alarms.remove(alarm);
                 }
                 self.outcome.alarms_changed |= !gone.is_empty();
-                gone.iter().map(named).collect()
+                gone.into_iter().map(Alarm::to_proto).collect()
             }
             Ok(AlarmAction::Get) => {
-                let wanted = |alarm: &&(u64, i32)| request.alarm == none || alarm.1 == request.alarm;
-                self.state.alarms.iter().filter(wanted).map(named).collect()
+                let wanted = |alarm: &Alarm| request.alarm == none || alarm.kind == request.alarm;
+                self.state.alarms.iter().copied().filter(wanted).map(Alarm::to_proto).collect()
             }
             _ => Vec::new(),
         };
@@ -328,7 +357,8 @@ impl Applier<'_> {
         Ok(ReplyBody::Done)
     }
 
-    /// The level is no part of the digest, so that the tools of 0.2.0 can still verify a backup without newer commands.
+    /// Raises the cluster's feature level. The level is not part of the digest, so that the tools of release 0.2.0 can
+    /// verify a backup that contains no newer commands.
     fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
@@ -344,7 +374,8 @@ impl Applier<'_> {
         Ok(ReplyBody::Done)
     }
 
-    /// Below level 3 the times in commands come from any member's clock, and the tree keeps none.
+    /// Sets the clock of the v2 tree. Below feature level 3 the tree has no clock, because the times in commands may
+    /// come from any member.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -371,8 +402,9 @@ impl Applier<'_> {
         ReplyBody::V2(Box::new(answer))
     }
 
-    /// The leader's clock counts only in its own term. It needs no more: a node whose time was prolonged before this
-    /// command, in the log's order, has another deadline.
+    /// Removes the v2 nodes that have expired by the leader's clock. The command is ignored if its term differs from
+    /// the entry's term. Renewals need no check: a node whose TTL was extended earlier in the log already has its new
+    /// deadline.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
             self.note_v2_time(request.time_ns);
@@ -387,6 +419,7 @@ impl Applier<'_> {
         ReplyBody::Done
     }
 
+    /// Starts a downgrade to `target`, or cancels the current downgrade if `target` is empty.
     fn set_downgrade(&mut self, target: &str) -> Result<ReplyBody, Failure> {
         let state = &mut *self.state;
         if !target.is_empty() {
@@ -394,6 +427,7 @@ impl Applier<'_> {
         } else if state.downgrade_target.is_empty() {
             return Err(Error::NoInflightDowngrade.into());
         }
+
         state.downgrade_target.replace_range(.., target);
         state.digest(&[&[0x41], target.as_bytes()].concat());
         Ok(ReplyBody::Done)
@@ -410,8 +444,8 @@ impl Applier<'_> {
     }
 }
 
-/// What a cluster with a CORRUPT alarm refuses, as in etcd. The rest (renewals, alarms, members) goes on: it is what gets
-/// the cluster out of that state.
+/// Returns whether a CORRUPT alarm refuses the operation, as in etcd. Lease renewals, alarms, membership changes and
+/// the like stay allowed, because the cluster needs them to recover.
 fn touches_data(operation: &Operation) -> bool {
     match operation {
         Operation::Put(_)
@@ -454,7 +488,7 @@ fn touches_data(operation: &Operation) -> bool {
     }
 }
 
-/// What a full store refuses.
+/// Returns whether a NOSPACE alarm refuses the operation.
 fn takes_space(operation: &Operation) -> bool {
     match operation {
         Operation::Put(_) | Operation::LeaseGrant(_) => true,

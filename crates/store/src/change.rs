@@ -1,5 +1,7 @@
-//! One revision in the making: every put and delete of a command lands here, in the log, the index, the leases, the
-//! digest and the events together.
+//! Writes the puts and deletions of one command as one revision.
+//!
+//! Every write to a key passes through here, so the revision log, the key index, the leases, the digest and the watch
+//! events always change together.
 
 use crate::error::DiskError;
 use crate::key_index::Version;
@@ -11,19 +13,20 @@ use crate::watch::EventRecord;
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// The changes of one command. The first one opens a new revision; without any the revision stays what it is.
+/// The writes of one command. The first write opens a new revision; a command without writes leaves the revision
+/// unchanged.
 pub(crate) struct Change<'a> {
     pub(crate) state: &'a mut State,
     log: &'a mut RevLog,
-    /// Where events go; `None` when nobody watches.
+    /// Collects the events for watchers; `None` if there are no watchers.
     events: Option<&'a mut Vec<EventRecord>>,
     scratch: &'a mut Vec<u8>,
-    /// Changes so far.
+    /// Number of keys written so far, which is also the next sub-revision.
     changes: u32,
-    /// Ranges that were to be deleted, whatever they held: as etcd counts.
+    /// Number of range deletions. As in etcd, a range counts once, however many keys it holds.
     pub(crate) deletes: u64,
     pub(crate) put: u64,
-    /// Encoded bytes of what was put.
+    /// Total size of the encoded key-values that were put.
     pub(crate) put_bytes: u64,
 }
 
@@ -37,7 +40,7 @@ impl<'a> Change<'a> {
         Self { state, log, events, scratch, changes: 0, deletes: 0, put: 0, put_bytes: 0 }
     }
 
-    /// Opens the revision at the first change; answers the change's own place.
+    /// Returns the revision and sub-revision of the next write. The first call increments the store's revision.
     fn next_revision(&mut self) -> Revision {
         if self.changes == 0 {
             self.state.revision += 1;
@@ -52,6 +55,7 @@ impl<'a> Change<'a> {
         let before = visible(self.state.index.get(key), revision.main).copied();
         let create_revision = before.map_or(revision.main, |version| version.create_revision);
         let version = before.map_or(0, |version| version.version) + 1;
+
         self.record(key, Version { create_revision, version, lease, ..Version::deletion(revision) }, value)?;
         self.state.leases.move_key(key, before.map_or(0, |version| version.lease), lease);
         self.put += 1;
@@ -59,7 +63,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// Deletes what exists in the range; answers how many keys.
+    /// Deletes all keys in the range, and returns their number.
     pub(crate) fn delete_range(&mut self, range: &KeyRange) -> Result<i64, DiskError> {
         self.deletes += 1;
         let current = self.state.revision;
@@ -68,6 +72,7 @@ impl<'a> Change<'a> {
             keys.extend(version.map(|version| (Bytes::copy_from_slice(key), version.lease)));
             ControlFlow::Continue(())
         });
+
         for (key, lease) in &keys {
             let deletion = Version::deletion(self.next_revision());
             self.record(key, deletion, &[])?;
@@ -76,20 +81,26 @@ impl<'a> Change<'a> {
         Ok(keys.len() as i64)
     }
 
-    /// Lays the record of a version down. Its key-value stays in `scratch`.
+    /// Appends a version to the revision log, the key index, the digest and the events. Leaves the encoded key-value in
+    /// `scratch`.
     fn record(&mut self, key: &Bytes, version: Version, value: &[u8]) -> Result<(), DiskError> {
-        let (at, deletion) = (version.revision(), version.is_deletion());
+        let at = version.revision();
+        let deletion = version.is_deletion();
         self.scratch.clear();
         version.put_key_value(self.scratch, key, value);
         let location = self.log.append(at, deletion, self.scratch)?;
         let previous = self.state.index.append(key, Version { location, ..version });
+
+        // The append may have opened a new segment, which readers need for the new location.
         let view = self.log.view();
         if !std::sync::Arc::ptr_eq(&view, &self.state.view) {
             self.state.view = view;
         }
+
         let (stamp, length) = at.bucket_key(deletion);
         self.state.digest(&stamp[..length]);
         self.state.digest(self.scratch);
+
         if let Some(events) = &mut self.events {
             let previous_bytes = previous.map_or(0, |previous| previous.location.length);
             events.push(EventRecord::new(at.main, deletion, Bytes::copy_from_slice(self.scratch), previous_bytes));

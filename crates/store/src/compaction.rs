@@ -1,13 +1,16 @@
-//! Compaction's background work, in bounded steps: hash what is to be forgotten, forget it, give the space back.
+//! The background work of compaction, done in bounded steps.
 //!
-//! The logical part (reads below the revision are refused) happened when the command was applied. Owns the order of the
-//! rest; a job that came later waits. Invariant: nothing is called dead while a rewriting is under way, so that places
-//! told and deaths can't part.
+//! Applying a compaction command only makes the store refuse reads below its revision. The rest happens here, for one
+//! command at a time: hash the versions up to that revision, prune the unreachable versions from the index and mark
+//! their records dead. When no command is waiting, segments are rewritten to free the space.
+//!
+//! Pruning never runs during a rewrite, so a record is never pruned while it moves from one segment to another.
 
 use crate::compaction_hashes::HashKv;
 use crate::error::DiskError;
 use crate::hash::HashRun;
 use crate::key_index::{Spent, Version};
+use crate::revision::Revision;
 use crate::revlog::{Location, RevLog};
 use crate::state::Core;
 use bytes::Bytes;
@@ -15,19 +18,20 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// What forgetting one key's versions counts for in a step's budget, bytes.
+/// The bytes of a step's budget that pruning one key uses.
 const KEY_COST_BYTES: usize = 256;
-/// What calling one record dead counts for. It is done in steps of its own: one key may have had millions.
+/// The bytes of a step's budget that marking one record dead uses. Marking has its own limit, because one key may have
+/// millions of versions.
 const DEATH_COST_BYTES: usize = 128;
-/// Compactions that wait to be hashed; of more the oldest go unhashed.
+/// The most waiting compactions that get a hash. If more are waiting, the oldest ones skip hashing.
 const HASHES_MAX: usize = 16;
 
-/// One compaction command.
+/// The pending work of one compaction command.
 struct Job {
-    /// The compact revision before it; -1: none.
+    /// The compact revision before this compaction; -1 if there was none.
     previous: i64,
     revision: i64,
-    /// Whether its hash is wanted.
+    /// Whether to compute a hash before pruning.
     hash: bool,
 }
 
@@ -36,33 +40,36 @@ enum Stage {
     Pruning(Pruning),
 }
 
-/// Forgetting versions.
+/// Progress of removing unreachable versions from the index.
 #[derive(Default)]
 struct Pruning {
-    /// The key looked at last.
+    /// The last key that was visited; the next step continues after it.
     after: Option<Vec<u8>>,
     is_at_end: bool,
-    /// Forgotten, and not called dead yet; of each key the oldest first, and so they are called: a checkpoint may fall in
-    /// between, and a deletion that is dead before what it deleted would bring that back. Were all of it lost in a crash, it
-    /// would be forgotten again.
+    /// Records that were pruned from the index but are not yet marked dead.
+    ///
+    /// The records of each key are marked oldest first, because a checkpoint may be written between two steps. If a
+    /// deletion were dead before the put that it deleted, a restart would bring the key back. A crash may lose this
+    /// queue; the versions are then pruned again after the restart.
     dead: VecDeque<Location>,
 }
 
-/// The work at hand.
+/// The queue of compactions and the progress of the current one.
 #[derive(Default)]
 pub(crate) struct Compaction {
     jobs: VecDeque<Job>,
     stage: Option<Stage>,
     /// Whether segments may be worth rewriting.
     rewrite: bool,
-    /// Whether that is to be done thoroughly, once all that can die is dead.
+    /// Whether a defragmentation was requested. It starts after all jobs have marked their records dead.
     is_thorough: bool,
-    /// Memory of versions that were forgotten.
+    /// Memory of pruned versions that has not been freed yet.
     pub(crate) spent: Spent,
 }
 
 impl Compaction {
-    /// After a start or an installed snapshot: whatever the compact revision makes unreachable is forgotten (again).
+    /// Creates the state for a store that was just opened or installed. Pruning up to `compact_revision` is repeated,
+    /// because the checkpoint may have been written before it finished.
     pub(crate) fn resume(compact_revision: i64) -> Self {
         let mut jobs = VecDeque::new();
         if compact_revision > 0 {
@@ -71,7 +78,7 @@ impl Compaction {
         Self { jobs, rewrite: true, ..Self::default() }
     }
 
-    /// A compaction command was applied.
+    /// Queues the background work of an applied compaction command.
     pub(crate) fn add(&mut self, previous: i64, revision: i64) {
         self.jobs.push_back(Job { previous, revision, hash: true });
         let surplus = self.jobs.len().saturating_sub(HASHES_MAX);
@@ -80,17 +87,17 @@ impl Compaction {
         }
     }
 
-    /// Segments may have to be rewritten.
+    /// Makes the next steps check for segments that need rewriting.
     pub(crate) fn look_for_files(&mut self) {
         self.rewrite = true;
     }
 
-    /// The space of what is dead is asked for, also where a segment is mostly alive.
+    /// Requests that dead space be reclaimed even in segments that are mostly live.
     pub(crate) fn defragment(&mut self) {
         self.is_thorough = true;
     }
 
-    /// One bounded step; whether there is more to do.
+    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
     pub(crate) fn step(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
         if !log.is_rewriting()
             && let Some(job) = self.jobs.front()
@@ -100,12 +107,13 @@ impl Compaction {
                 Stage::Hashing(mut run) if job.hash => match run.step(core, bytes_max) {
                     Ok(None) => Some(Stage::Hashing(run)),
                     Ok(Some(hash)) => {
-                        let (compact_revision, hash_revision) = (job.previous, job.revision);
+                        let compact_revision = job.previous;
+                        let hash_revision = job.revision;
                         let hash = HashKv { hash, compact_revision, hash_revision, revision: hash_revision };
                         core.compaction_hashes.lock().keep(hash);
                         Some(Stage::Pruning(Pruning::default()))
                     }
-                    // Without a hash then; what is broken is known to whoever asks the core.
+                    // Continue without a hash. `HashRun::step` has already reported a broken record to `Core`.
                     Err(_) => Some(Stage::Pruning(Pruning::default())),
                 },
                 Stage::Hashing(_) => Some(Stage::Pruning(Pruning::default())),
@@ -113,6 +121,7 @@ impl Compaction {
                     prune(core, log, &mut self.spent, job.revision, pruning, bytes_max).map(Stage::Pruning)
                 }
             };
+
             if self.stage.is_none() {
                 core.compacted_revision.store(job.revision, Release);
                 self.jobs.pop_front();
@@ -120,6 +129,7 @@ impl Compaction {
             }
             return Ok(true);
         }
+
         if self.jobs.is_empty() && mem::take(&mut self.is_thorough) {
             log.defragment();
             self.rewrite = true;
@@ -146,7 +156,8 @@ fn begin(core: &Core, job: &Job) -> Stage {
     Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, true)))
 }
 
-/// Forgets unreachable versions of some keys, or calls records dead of those that were forgotten; `None` at the end.
+/// Does one step of pruning: removes the unreachable versions of some keys from the index, and marks some of their
+/// records dead. Returns `None` when pruning is complete.
 fn prune(
     core: &Core,
     log: &mut RevLog,
@@ -155,9 +166,12 @@ fn prune(
     mut pruning: Pruning,
     bytes_max: usize,
 ) -> Option<Pruning> {
+    debug_assert!(!log.is_rewriting(), "pruning must not run during a rewrite");
+
     let Pruning { after, is_at_end, dead } = &mut pruning;
     let keys_max = (bytes_max / KEY_COST_BYTES).max(1);
     let deaths_max = (bytes_max / DEATH_COST_BYTES).max(1);
+
     if dead.is_empty() && !*is_at_end {
         let mut state = core.state.write();
         *after =
@@ -165,12 +179,22 @@ fn prune(
         *is_at_end = after.is_none();
         core.counters.versions_compacted.fetch_add(dead.len() as u64, Relaxed);
     }
+
     for location in dead.drain(..deaths_max.min(dead.len())) {
         log.mark_dead(location);
     }
     (!*is_at_end || !dead.is_empty()).then_some(pruning)
 }
 
+/// A record that a rewrite has copied to a new segment.
+struct MovedRecord {
+    key: Bytes,
+    revision: Revision,
+    from: Location,
+    to: Location,
+}
+
+/// Does one step of rewriting segments, and points the index at the moved records. Returns whether there is more to do.
 fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
     let mut moved = Vec::new();
     let more = log.rewrite_step(
@@ -181,19 +205,23 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
             let place = versions.binary_search_by_key(&revision, Version::revision);
             place.is_ok_and(|place| versions[place].location == location)
         },
-        &mut |key, revision, from, to| moved.push((Bytes::copy_from_slice(key), revision, from, to)),
+        &mut |key, revision, from, to| moved.push(MovedRecord { key: Bytes::copy_from_slice(key), revision, from, to }),
     )?;
+
+    // Publish the new locations and the view that contains them under one lock.
     let view = log.view();
     let mut orphans = Vec::new();
     {
         let mut state = core.state.write();
-        for (key, revision, from, to) in &moved {
+        for MovedRecord { key, revision, from, to } in &moved {
             if !state.index.relocate(key, revision.main, revision.sub as u32, *from, *to) {
                 orphans.push(*to);
             }
         }
         state.view = view;
     }
+
+    // The index does not refer to these copies, so they are dead.
     for location in orphans {
         log.mark_dead(location);
     }

@@ -1,11 +1,12 @@
 //! The cost of a write: the work of applying it, and the bytes that it stores.
 //!
-//! A request of a few kilobytes can name the whole store a thousand times, so its size says little. The member that takes it
-//! computes the cost from the key index, and puts an allowance into the command. Every member computes the cost again when it
-//! applies the command, and refuses it alike if the data has grown beyond the allowance since.
+//! A request of a few kilobytes can name the whole store a thousand times, so its size says little about its cost. The
+//! member that receives the request computes the cost from the key index, and puts an allowance (an upper bound on the
+//! cost) into the command. Every member computes the cost again when it applies the command. If the data has grown so
+//! that the cost exceeds the allowance, all members refuse the command.
 //!
-//! Work is counted in bytes, with fixed amounts for each step. The keys that a deletion removes are not counted: a key can be
-//! removed only once, and deleting is the way out of a full store.
+//! Work is counted in bytes, with fixed amounts for each step. The keys that a deletion removes are not counted: a key
+//! can be removed only once, and deleting is the way out of a full store.
 
 use crate::key_index::Version;
 use crate::quota::{CHANGE_BYTES, put_bytes};
@@ -26,26 +27,28 @@ pub use quorate_proto::quoratepb::Cost;
 /// The most work that one write may cost: about a quarter of a second.
 pub const WORK_MAX: u64 = 512 << 20;
 
-/// The work of one operation or comparison, beside the keys that it visits.
+/// The fixed work of one operation or comparison, in addition to the keys that it visits.
 const OPERATION_WORK: u64 = 1 << 10;
-/// A sorted key or value costs so many times as much as a visited one.
+/// The factor by which sorting a key or value costs more than visiting it.
 const SORT_FACTOR: u64 = 4;
-/// A kept value is read, checked and written.
+/// The factor for a put with `ignore_value`, which reads, verifies and writes the old value.
 const KEEP_FACTOR: u64 = 3;
 /// A transaction with more operations and comparisons gets an allowance even if each names one key.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The work that the first allowance adds for keys that arrive meanwhile, such as those of a lock's other waiters.
+/// The spare work in the first allowance. It covers keys that are added before the command is applied, such as those of
+/// other waiters for a lock.
 const SPARE_WORK: u64 = 256 << 10;
-/// The stored bytes that the second allowance adds.
+/// The base amount of spare stored bytes. The first allowance has none, and the second has four times this amount.
 const SPARE_STORED: u64 = 1 << 10;
-/// How often a write is proposed. The spare amounts grow fourfold each time.
+/// The most times that a write is proposed. The spare amounts grow fourfold with each attempt.
 pub const ATTEMPTS_MAX: u32 = 6;
 
-/// For a key that the caller may not read, the bytes to assume for its value. The true figure would show in the limits.
+/// A callback that returns the value size to assume for a key that the caller may not read, and `None` for other keys.
+/// With the true size, a client could infer that size from the writes that are refused.
 pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 
-/// Whether an operation needs an allowance: its cost does not follow from its size.
+/// Returns whether an operation needs an allowance, because its cost does not follow from the size of the request.
 pub fn needs_allowance(operation: &Operation) -> bool {
     match operation {
         Operation::Put(put) => put.ignore_value,
@@ -54,11 +57,13 @@ pub fn needs_allowance(operation: &Operation) -> bool {
     }
 }
 
-/// Whether a transaction is small, and each of its parts touches one key and reads no value.
+/// Returns whether a transaction is small, reads no stored values, and has only comparisons and ranges of single keys.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     plain_operations(txn).is_some_and(|count| count <= PLAIN_OPERATIONS_MAX)
 }
 
+/// Counts the comparisons and operations of a transaction. Returns `None` if the cost of any of them depends on the
+/// data.
 fn plain_operations(txn: &TxnRequest) -> Option<usize> {
     let is_plain = |compare: &Compare| compare.range_end.is_empty() && compare.target != CompareTarget::Value as i32;
     let compares = txn.compare.iter().all(is_plain).then_some(txn.compare.len())?;
@@ -72,7 +77,7 @@ fn plain_operations(txn: &TxnRequest) -> Option<usize> {
     Some(compares + operations.sum::<Option<usize>>()?)
 }
 
-/// The allowance for a write of this cost. `attempt` counts from 0.
+/// Returns the allowance for a write of this cost. `attempt` counts from 0.
 pub fn allowance(cost: Cost, attempt: u32) -> Cost {
     let spare_stored = if attempt == 0 { 0 } else { SPARE_STORED << (2 * attempt) };
     Cost {
@@ -81,21 +86,21 @@ pub fn allowance(cost: Cost, attempt: u32) -> Cost {
     }
 }
 
-/// Whether a command stays within its allowance. The answer is the same on every member.
+/// Returns whether a command stays within its allowance. The result is the same on every member.
 pub(crate) fn is_within(state: &State, operation: &Operation, allowance: Cost) -> bool {
     let mut meter = Meter::new(Source::Applying(state), allowance.work, &|_| None);
     meter.operation(operation).is_some_and(|cost| cost.stored <= allowance.stored)
 }
 
-/// The cost of an operation as of what is applied; `None` if its work is above `work_max`.
+/// Estimates the cost of an operation on the applied state. Returns `None` if its work exceeds `work_max`.
 pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden: &Hidden<'_>) -> Option<Cost> {
     Meter::new(Source::Shared(core), work_max, hidden).operation(operation)
 }
 
-/// Where the index is read.
+/// The way in which a `Meter` accesses the key index.
 #[derive(Clone, Copy)]
 enum Source<'a> {
-    /// The apply loop holds the state.
+    /// The apply loop already holds the lock.
     Applying(&'a State),
     /// A reader takes the lock for one turn at a time.
     Shared(&'a Core),
@@ -109,25 +114,33 @@ impl Source<'_> {
         }
     }
 
-    /// Whether a key with these versions costs a visit. Members forget compacted keys at their own pace, so the apply loop must
-    /// not count those.
+    /// Returns whether visiting a key with these versions counts as work. Each member removes compacted keys from its
+    /// index at its own pace. The apply loop must not count those keys, or members would compute different costs.
     fn counts(self, state: &State, versions: &[Version]) -> bool {
         let survives = |newest: &Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
     }
 }
 
-/// The work of one key with its versions, and whether the walk ends with it.
-type Price<'a> = dyn FnMut(&State, &[u8], &[Version]) -> (u64, bool) + 'a;
+/// A callback that returns the price of visiting one key with its versions.
+type Price<'a> = dyn FnMut(&State, &[u8], &[Version]) -> KeyPrice + 'a;
 
-/// Adds up the work of all comparisons and of both branches. Its methods return `None` as soon as there is too much, so that
-/// measuring costs no more than the limit either.
+/// The price of visiting one key.
+struct KeyPrice {
+    work: u64,
+    /// Whether the walk ends with this key.
+    is_last: bool,
+}
+
+/// Adds up the work of all comparisons and of both branches. Its methods return `None` as soon as the work exceeds
+/// `work_max`, so measuring is bounded by the same limit.
 struct Meter<'a> {
     source: Source<'a>,
     hidden: &'a Hidden<'a>,
     work: u64,
     work_max: u64,
-    /// The keys put so far with the bytes of their records, since later ranges see them.
+    /// The keys that the transaction has put so far, with their stored bytes. Later ranges of the transaction visit
+    /// these keys, too.
     puts: BTreeMap<&'a [u8], u64>,
     has_deleted: bool,
 }
@@ -151,7 +164,7 @@ impl<'a> Meter<'a> {
         Some(Cost { work: self.work, stored })
     }
 
-    /// Returns the stored bytes of the larger branch.
+    /// Adds the work of a transaction, and returns the stored bytes of its larger branch.
     fn txn(&mut self, txn: &'a TxnRequest) -> Option<u64> {
         txn.compare.iter().try_for_each(|compare| self.compare(compare))?;
         Some(self.branch(&txn.success)?.max(self.branch(&txn.failure)?))
@@ -194,9 +207,9 @@ impl<'a> Meter<'a> {
         let keys = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let reads_values = compare.target == CompareTarget::Value as i32;
         self.walk(keys, false, &mut |_, key, versions| match versions.last() {
-            Some(newest) if reads_values => (key_work(key) + read_work(newest), false),
-            Some(newest) => (key_work(key), ends_comparison(compare, newest)),
-            None => (key_work(key), false),
+            Some(newest) if reads_values => KeyPrice { work: key_work(key) + read_work(newest), is_last: false },
+            Some(newest) => KeyPrice { work: key_work(key), is_last: ends_comparison(compare, newest) },
+            None => KeyPrice { work: key_work(key), is_last: false },
         })
     }
 
@@ -221,9 +234,10 @@ impl<'a> Meter<'a> {
         self.walk(plan.keys.clone(), is_historic, &mut |state, key, versions| {
             let seen = visible(versions, if is_historic { range.revision } else { state.revision });
             visited += 1;
-            (price(key, seen.map_or(0, read_work)), visited >= keys_max)
+            KeyPrice { work: price(key, seen.map_or(0, read_work)), is_last: visited >= keys_max }
         })?;
 
+        // The range also visits the keys that this transaction has put before it.
         let own = self.puts.range::<[u8], _>((Bound::Included(&range.key[..]), Bound::Unbounded));
         for (key, &stored) in own.take_while(|(key, _)| plan.keys.contains(key)).take(keys_max) {
             self.work += price(key, OPERATION_WORK + stored);
@@ -234,11 +248,12 @@ impl<'a> Meter<'a> {
         Some(())
     }
 
-    /// Adds the price of each key that exists. `is_historic`: deleted keys are visited, too.
+    /// Adds the price of each existing key in the range. If `is_historic` is true, deleted keys are visited, too.
     fn walk(&mut self, mut keys: KeyRange, is_historic: bool, price: &mut Price<'_>) -> Option<()> {
         let source = self.source;
         loop {
-            let (mut turn_work, mut resume) = (0, None);
+            let mut turn_work = 0;
+            let mut resume = None;
             source.with(|state| {
                 let mut visit = |key: &[u8], versions: &[Version]| {
                     if turn_work >= TURN_WORK {
@@ -248,7 +263,7 @@ impl<'a> Meter<'a> {
                     if !source.counts(state, versions) {
                         return ControlFlow::Continue(());
                     }
-                    let (work, is_last) = price(state, key, versions);
+                    let KeyPrice { work, is_last } = price(state, key, versions);
                     turn_work += work;
                     if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                 };

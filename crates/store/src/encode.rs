@@ -1,8 +1,8 @@
-//! The bytes of key-values and events, written by hand where it saves a copy.
+//! Hand-written protobuf encoding of key-values and events, for the places where it saves a copy.
 //!
-//! What is stored of a change is the encoded `mvccpb.KeyValue`, as etcd stores it: answers are put together from stored
-//! bytes without decoding them, and HashKV gives etcd's number. Fields are written in the order of their numbers, and
-//! fields that are zero or empty are left out.
+//! Like etcd, the store keeps each write as an encoded `mvccpb.KeyValue`. So replies are assembled from stored bytes
+//! without decoding them, and HashKV returns the same hash as etcd. Fields are written in the order of their numbers,
+//! and fields that are zero or empty are left out.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::encode_varint;
@@ -18,17 +18,17 @@ pub(crate) fn put_varint(out: &mut impl BufMut, value: u64) {
     encode_varint(value, out);
 }
 
-/// A `u32`, little endian. The caller has checked the length.
+/// Reads a little-endian `u32` at `offset`. The caller must have checked the length of `bytes`.
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     (&bytes[offset..]).get_u32_le()
 }
 
-/// The same for a `u64`.
+/// Reads a little-endian `u64` at `offset`. The caller must have checked the length of `bytes`.
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     (&bytes[offset..]).get_u64_le()
 }
 
-/// Appends a field that is a number, unless it is 0.
+/// Appends an integer field, unless it is 0.
 pub(crate) fn put_int(out: &mut impl BufMut, tag: u8, value: i64) {
     if value != 0 {
         out.put_u8(tag);
@@ -45,18 +45,20 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, tag: u8, value: &[u8]) {
     }
 }
 
-/// The key of an encoded key-value as the store writes it; empty when there is none.
+/// Returns the key of a key-value that the store encoded, or an empty slice if the bytes do not start with a key.
 pub(crate) fn key_of(key_value: &[u8]) -> &[u8] {
     let Some((&TAG_KEY, mut rest)) = key_value.split_first() else { return &[] };
     let length = prost::encoding::decode_varint(&mut rest).ok().and_then(|length| usize::try_from(length).ok());
     length.and_then(|length| rest.get(..length)).unwrap_or_default()
 }
 
-/// An encoded `mvccpb.Event`: of a put with the stored key-value, of a deletion with key and revision.
+/// Encodes an `mvccpb.Event`. A put event contains the stored key-value. A delete event contains only the key and the
+/// revision given in `deletion`.
 pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[u8]>) -> Bytes {
     let mut out = BytesMut::with_capacity(key_value.len() + previous.map_or(0, <[u8]>::len) + 32);
     if let Some(main) = deletion {
         let key = key_of(key_value);
+        // `type = DELETE`, followed by the tag of `kv`.
         out.put_slice(&[0x08, 0x01, 0x12]);
         put_varint(&mut out, (1 + varint_length(key.len() as u64) + key.len() + 1 + varint_length(main as u64)) as u64);
         put_bytes(&mut out, TAG_KEY, key);
@@ -66,6 +68,7 @@ pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[
         put_varint(&mut out, key_value.len() as u64);
         out.put_slice(key_value);
     }
+
     if let Some(previous) = previous {
         out.put_u8(0x1a);
         put_varint(&mut out, previous.len() as u64);
@@ -98,6 +101,7 @@ mod tests {
         assert_eq!(decoded, want);
         assert_eq!(out, want.encode_to_vec());
         assert_eq!(key_of(&out), key);
+
         let put = Event::decode(event(&out, None, Some(&out))).unwrap();
         assert_eq!((put.r#type, put.kv.as_ref(), put.prev_kv.as_ref()), (0, Some(&want), Some(&want)));
         let gone = Event::decode(event(&out, Some(77), None)).unwrap();

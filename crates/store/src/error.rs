@@ -1,69 +1,71 @@
-//! What a caller may be told: outcomes that are equal on every member. Broken files and disks are not among them.
+//! The store's two kinds of errors. An `Error` is the result of a request, and is returned to the client. A `DiskError`
+//! is a fault of this member's own files or disk.
 
 use crate::auth_error::AuthError;
 use thiserror::Error;
 
-/// An outcome of a well-formed request, as etcd names it. `server` maps each to a status and etcd's text.
+/// The reason why a well-formed request failed, with etcd's text where etcd has one. Each error maps to a gRPC status.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Error {
-    /// A key that a put with `ignore_value` or `ignore_lease`, or an empty operation, needs.
+    /// The key of a put with `ignore_value` or `ignore_lease` does not exist.
     #[error("etcdserver: key not found")]
     KeyNotFound,
-    /// The revision is at or below what compaction removed.
+    /// A read names a revision below the compact revision, or a compaction names a revision at or below it.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
-    /// The revision has not happened.
+    /// The revision is greater than the store's current revision.
     #[error("etcdserver: mvcc: required revision is a future revision")]
     FutureRevision,
-    /// The quota is used up; only operations that free space are let through.
+    /// The quota is used up, and the operation would make the store grow.
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
-    /// No such lease.
+    /// The lease does not exist.
     #[error("etcdserver: requested lease not found")]
     LeaseNotFound,
-    /// A lease of that id exists.
+    /// A lease with this id already exists.
     #[error("etcdserver: lease already exists")]
     LeaseExists,
-    /// More than 9,000,000,000 seconds.
+    /// The TTL is longer than 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// A stored record could not be read back as it was written.
+    /// A stored record is broken, or a CORRUPT alarm refuses the operation.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// The caller may not do it, or a change of users and roles cannot be made.
+    /// The caller lacks permission, or a change of users and roles is invalid.
     #[error(transparent)]
     Auth(#[from] AuthError),
-    /// A member of that id is there.
+    /// A member with this id already exists.
     #[error("etcdserver: member ID already exist")]
     MemberExists,
-    /// Another member is reached at one of the URLs.
+    /// Another member already uses one of the peer URLs.
     #[error("etcdserver: Peer URLs already exists")]
     PeerUrlExists,
-    /// No such member, or one that was removed.
+    /// The member does not exist or was removed.
     #[error("etcdserver: member not found")]
     MemberNotFound,
-    /// Only learners are promoted.
+    /// The member to promote is not a learner.
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
-    /// `--max-learners` are there.
+    /// The cluster already has as many learners as `--max-learners` allows.
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,
-    /// The change would leave too few members that ever started, or none.
+    /// The membership change would leave no members, or too few that have ever started.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStartedMembers,
-    /// The cluster's version is not decided.
+    /// The cluster version has not been set yet.
     #[error("etcdserver: cluster version not found during downgrade")]
     ClusterVersionUnavailable,
-    /// A cluster goes down by one minor version at a time.
+    /// The downgrade target is not exactly one minor version below the cluster version.
     #[error("etcdserver: invalid downgrade target version")]
     InvalidDowngradeTarget,
-    /// It goes down already.
+    /// A downgrade is already in progress.
     #[error("etcdserver: cluster has a downgrade job in progress")]
     DowngradeInProcess,
-    /// There is nothing to cancel.
+    /// There is no downgrade to cancel.
     #[error("etcdserver: no inflight downgrade job")]
     NoInflightDowngrade,
-    /// The log holds the command without its operation: a leader of an older release dropped what it did not know.
+    /// The logged command has no operation, because a leader of an older release dropped the operation that it did not
+    /// know.
     #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
     UnknownCommand,
     /// The write costs more than [`crate::cost::WORK_MAX`].
@@ -72,60 +74,61 @@ pub enum Error {
          them in a transaction that does not write"
     )]
     TooCostly,
-    /// The data changed, so that the write costs more than its allowance. It changed nothing, and may be proposed again.
+    /// The data changed after the write was measured, and the write exceeds its allowance. The write changed nothing
+    /// and may be proposed again.
     #[error("etcdserver: too many requests")]
     OverAllowance,
-    /// The read would hold more memory than one may.
+    /// The read would exceed the memory limit for a single read.
     #[error("quorate: the answer needs too much memory: ask for fewer keys at a time")]
     AnswerTooLarge,
 }
 
-/// What opening, reading or writing the member's own files can come to. The member stops; the text says which file,
-/// which offset, and what to do.
+/// A failure to open, read or write the member's own files. The member stops unless it can repair the damage. The text
+/// names the file and, for damaged data, the offset and the next step.
 #[derive(Debug, Error)]
 pub enum DiskError {
-    /// The operating system refused.
+    /// The operating system returned an error.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// Its word.
+        /// The operating system's error.
         #[source]
         source: std::io::Error,
     },
-    /// The bytes are not those that were written.
+    /// The file's contents differ from the bytes that were written.
     #[error(
         "{path}: corrupt at offset {offset}: {what}. The file was changed or the disk is failing. Remove this member from its \
          cluster and add it again with an empty data folder (`quorate ctl member replace` does both); the last member of all goes \
          on with what can be read by `etcdutl recover`, or from a backup"
     )]
     Corrupt {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// Where in it, bytes.
+        /// Byte offset of the damage in the file.
         offset: u64,
-        /// What was found, and what was expected.
+        /// A description of the data that was found and the data that was expected.
         what: String,
     },
-    /// The file is of a version that this program does not read.
+    /// The file has a format version that this release cannot read.
     #[error("{path}: format version {found} is not supported (this release reads {supported}); use a matching release")]
     Version {
-        /// The file.
+        /// Path of the file.
         path: String,
-        /// The version in it.
+        /// The file's format version.
         found: u32,
-        /// What this release reads.
+        /// The format version that this release supports.
         supported: u32,
     },
 }
 
 impl DiskError {
-    /// Wraps the operating system's word with the file's name.
+    /// Wraps an I/O error with the path of its file.
     pub fn io(path: impl Into<String>, source: std::io::Error) -> Self {
         Self::Io { path: path.into(), source }
     }
 
-    /// Names a broken place.
+    /// Creates the error for damaged data at `offset` in a file.
     pub fn corrupt(path: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
         Self::Corrupt { path: path.into(), offset, what: what.into() }
     }

@@ -1,21 +1,21 @@
-//! A union of key ranges: what a transaction deletes, or what a user may read or write.
+//! A union of key ranges, such as the keys that a transaction deletes or that a user may read or write.
 //!
-//! Invariant: spans are not empty, and neither overlap nor touch. So adding one costs a search for each span that it swallows, and a
-//! question costs one search, however many ranges there were.
+//! The union is a sorted map of spans that are not empty and neither overlap nor touch. So a lookup costs one search,
+//! however many ranges were added. Adding a range costs one search for each span that it is merged with.
 
 use crate::range::KeyRange;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// Keys that lie in any of the ranges added.
+/// The set of keys that lie in any of the added ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyUnion {
-    /// The first key of each span, and the one behind its last; `None`: it has no end.
+    /// Maps the first key of each span to its exclusive end, which is `None` for an open end.
     spans: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-/// Whether a span that ends here reaches a key, or touches it.
+/// Returns whether a span with this exclusive end would overlap or touch a later span that starts at `key`.
 fn reaches(end: Option<&Bytes>, key: &Bytes) -> bool {
     end.is_none_or(|end| end >= key)
 }
@@ -39,10 +39,14 @@ impl KeyUnion {
         if end.as_ref().is_some_and(|end| *end <= start) {
             return;
         }
+
+        // Extend the new span to the left if the preceding span overlaps or touches it.
         let before = self.spans.range::<Bytes, _>(..&start).next_back();
         if let Some((first, _)) = before.filter(|(_, last)| reaches(last.as_ref(), &start)) {
             start = first.clone();
         }
+
+        // Merge all spans that start inside the new span or at its end.
         while let Some((first, _)) = self.spans.range::<Bytes, _>(&start..).next()
             && reaches(end.as_ref(), first)
         {
@@ -55,6 +59,7 @@ impl KeyUnion {
 
     /// Adds the keys of another union.
     pub fn join(&mut self, mut other: Self) {
+        // Insert the smaller union into the larger one.
         if other.spans.len() > self.spans.len() {
             std::mem::swap(self, &mut other);
         }
@@ -63,19 +68,19 @@ impl KeyUnion {
         }
     }
 
-    /// The end of the span that holds a key, if one does.
+    /// Returns the end of the span that contains `key`, or `None` if no span contains it.
     fn end_around(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let (_, end) = self.spans.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         end.as_ref().is_none_or(|end| *key < end[..]).then_some(end)
     }
 
-    /// Whether a key lies in it.
+    /// Returns whether the union contains a key.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.end_around(key).is_some()
     }
 
-    /// Whether the union holds a range as the wire names it. A range that can hold no key (its end is not above its
-    /// start) counts as its first key, as in etcd.
+    /// Returns whether the union covers the range that a request's `key` and `range_end` describe. As in etcd, an empty
+    /// range (whose end is not above its start) is treated as the single key `key`.
     pub(crate) fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
         self.end_around(key).is_some_and(|last| match range_end {
             [] => true,
@@ -84,8 +89,8 @@ impl KeyUnion {
         })
     }
 
-    /// Whether the union holds every one of these keys. Costs a search for each span that holds any of them, whatever
-    /// the number of keys.
+    /// Returns whether the union contains all of these keys. The cost grows with the number of spans that contain them,
+    /// not with the number of keys.
     pub(crate) fn covers_all(&self, keys: &BTreeSet<Bytes>) -> bool {
         let mut next = keys.first();
         while let Some(key) = next {
@@ -95,7 +100,8 @@ impl KeyUnion {
         true
     }
 
-    /// Whether any of these keys lies in it. Costs a search for each key or each span, whichever are fewer.
+    /// Returns whether the union contains any of these keys. Costs one search per key or one per span, whichever is
+    /// fewer.
     pub fn contains_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
         if keys.len() <= self.spans.len() {
             return keys.iter().any(|key| self.contains(key));
@@ -133,6 +139,7 @@ mod tests {
             }
             let [mut union, other] = unions;
             union.join(other);
+
             let mut asked = BTreeSet::new();
             for _ in 0..20 {
                 let key = text(random);
@@ -142,6 +149,7 @@ mod tests {
                     asked.insert(key);
                 }
             }
+
             let mut keys: BTreeSet<&[u8]> = asked.iter().map(|key| &key[..]).collect();
             assert!(!union.contains_any(&keys), "seed {seed}");
             if let Some(range) = ranges.iter().find(|range| !range.is_empty()) {

@@ -1,4 +1,4 @@
-//! What applying an entry came to.
+//! The results of applying a log entry: replies for callers, and changes that the rest of the member must act on.
 
 use crate::answer::{DeleteAnswer, PutAnswer, TxnAnswer};
 use crate::error::Error;
@@ -7,86 +7,87 @@ use crate::operation_counts::OperationCounts;
 use crate::v2::Answer;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 
-/// The result of one entry.
+/// The result of applying one log entry.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// For the callers that wait at this member: the command's id and what it came to.
+    /// The id and the result of each command whose caller waits at this member.
     pub replies: Vec<(u64, Result<Reply, Error>)>,
-    /// What happened to leases, in order.
+    /// The changes to leases, in the order of the commands.
     pub leases: Vec<LeaseChange>,
     /// Whether members, their addresses, the cluster version or the feature level changed.
     pub members_changed: bool,
     /// The feature level, if the entry raised it.
     pub feature_level: Option<FeatureLevel>,
-    /// The clock of the v2 tree, if the entry set it, ns since 1970.
+    /// The new clock of the v2 tree in ns since 1970, if the entry set it.
     pub v2_time_ns: Option<i64>,
     /// Whether alarms were raised or cleared.
     pub alarms_changed: bool,
-    /// Of a round of digests that begins: its entry, and this member's digest as of there, which is to be reported.
+    /// The entry's index and this member's digest at that point, if the entry opened a round of digests. The member
+    /// must report them to the cluster.
     pub digest_asked: Option<(u64, u64)>,
-    /// Members that differ from the majority; 0: there is no majority.
+    /// Ids of the members whose digest differs from the majority's. Id 0 means that there is no majority.
     pub differing: Vec<u64>,
-    /// What the entry held.
+    /// Counts of the entry's operations.
     pub operations: OperationCounts,
 }
 
-/// A command's answer; headers are filled in by the member that answers.
+/// The reply to a command. The member that sends it adds the response header.
 #[derive(Clone, Debug)]
 pub struct Reply {
-    /// The store's revision behind the command.
+    /// The store's revision after the command.
     pub revision: i64,
-    /// The command's own part.
+    /// The part of the reply that depends on the kind of command.
     pub body: ReplyBody,
 }
 
-/// The kinds of answers. Boxed where large, since most are a bare put.
+/// The reply to each kind of command. Large variants are boxed to keep every reply small.
 #[derive(Clone, Debug)]
 pub enum ReplyBody {
-    /// Of a put.
+    /// The reply to a put.
     Put(Box<PutAnswer>),
-    /// Of a delete.
+    /// The reply to a deletion.
     DeleteRange(Box<DeleteAnswer>),
-    /// Of a transaction.
+    /// The reply to a transaction.
     Txn(Box<TxnAnswer>),
-    /// Of a grant or renewal: the lease and its granted TTL in seconds.
+    /// The reply to a lease grant or renewal.
     Lease {
-        /// The lease.
+        /// The lease's id.
         id: i64,
-        /// Its granted time to live, seconds.
+        /// The granted TTL, in seconds.
         ttl_s: i64,
     },
-    /// Of an alarm request: the alarms it names.
+    /// The alarms that an alarm request raised, cleared or listed.
     Alarms(Vec<AlarmMember>),
-    /// Of a change of members: all of them behind it, by id.
+    /// All members after a membership change, sorted by id.
     Members(Vec<Member>),
-    /// Of a change of the v2 tree.
+    /// The reply to a change of the v2 tree.
     V2(Box<Answer>),
-    /// Of everything that answers with its header only.
+    /// A reply that consists only of the header.
     Done,
 }
 
-/// A lease's life, for whoever keeps the time.
+/// A change to a lease. The store has no clock, so the node uses these changes to track the deadlines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// It exists, with this time to live in seconds.
+    /// The lease was granted.
     Granted {
-        /// The lease.
+        /// The lease's id.
         id: i64,
-        /// Seconds.
+        /// The granted TTL, in seconds.
         ttl_s: i64,
-        /// The grant's count, see [`crate::lease::Lease::renewals`].
+        /// The sequence number of the grant; see [`crate::lease::Lease::renewals`].
         renewals: u64,
     },
-    /// Its time starts over.
+    /// The lease was renewed, so its TTL starts again.
     Renewed {
-        /// The lease.
+        /// The lease's id.
         id: i64,
-        /// The renewal's count.
+        /// The sequence number of the renewal.
         renewals: u64,
     },
-    /// It is gone.
+    /// The lease was revoked or has expired.
     Ended {
-        /// The lease.
+        /// The lease's id.
         id: i64,
     },
 }

@@ -1,8 +1,9 @@
-//! How full the store is, in the stages that a quota knows, and what still fits.
+//! The storage quota: its thresholds, the bytes that each write counts for, and the admission of writes.
 //!
-//! Owns the thresholds, what a write is taken to cost, and when it may be proposed.
-//! Raises nothing: the alarm is a command of the member whose store is full. Invariant: the stage at which the alarm is
-//! taken back lies well below the one at which it is raised, so that a store at the edge does not go to and fro.
+//! As the store fills, operators are warned at 80 percent of the quota, growing writes are delayed above 90 percent,
+//! and such writes are refused at the limit. This module raises no alarm; the member whose store is full proposes that
+//! as a command. The alarm is cleared only at 90 percent or less. This hysteresis keeps the alarm from flapping when
+//! the store is near the limit.
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -10,38 +11,42 @@ use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::v2_change::Method;
 
-/// From here on operators are warned, percent of the quota.
+/// The percentage of the quota above which operators are warned.
 const WARNING_PERCENT: u128 = 80;
-/// From here on what grows is slowed down; up to here an alarm is taken back.
+/// The percentage of the quota above which growing writes are delayed. At or below it, an alarm is cleared.
 const PRESSURE_PERCENT: u128 = 90;
-/// The longest delay of a growing write, ms: at the limit.
+/// The delay of a growing write when the store has reached the quota, in ms.
 const DELAY_MS_MAX: u64 = 100;
 
-/// What a change costs beside its key and value (etcd's figure).
+/// The bytes that a write counts for in addition to its key and value, as in etcd.
 pub(crate) const CHANGE_BYTES: u64 = 256;
-/// Longer than any hash of bcrypt's, also in base64.
+/// An upper bound on the length of a bcrypt hash, even in base64.
 const HASH_BYTES_MAX: usize = 128;
-/// What a lease costs (etcd's figure).
+/// The bytes that a lease counts for, as in etcd.
 pub const LEASE_BYTES: u64 = 64;
-/// The writes under way at one member may fill one part in so many of the room that is left, since every member admits its own.
+/// The pending writes of one member may fill only `1 / SHARES` of the remaining space, because all members admit writes
+/// independently.
 const SHARES: u64 = 8;
 
-/// The alarm of a member whose store has reached its quota, as it stands in the log. Clients see NOSPACE. Members keep the store from
-/// growing while it stands, but let through what keeps the cluster going. NOSPACE itself refuses every put, as in etcd; releases up
-/// to 0.1.0 know only that, and let this one refuse nothing.
+/// The alarm type that a member raises when its store has reached the quota. Clients see it as NOSPACE.
+///
+/// While this alarm is active, members refuse writes that grow the store, but admit upkeep (see
+/// [`crate::reader::upkeep`]). A real NOSPACE alarm refuses every put, as in etcd. Releases up to 0.1.0 know only
+/// NOSPACE, and refuse nothing for this alarm.
 pub const SHORTAGE: i32 = 0x101;
 
-/// The part of the quota that is kept beyond it for upkeep. A small quota keeps a larger one, up to so many bytes.
+/// The reserve for upkeep writes comes on top of the quota, and is `1 / RESERVE_PART` of it. A small quota instead gets
+/// `1 / SMALL_RESERVE_PART`, up to `SMALL_RESERVE_BYTES_MAX`.
 const RESERVE_PART: u64 = 16;
 const SMALL_RESERVE_PART: u64 = 4;
 const SMALL_RESERVE_BYTES_MAX: u64 = 4 << 20;
 
-/// What a put costs, bytes. [`crate::cost`] adds a value that it keeps.
+/// Returns the bytes that a put counts for. [`crate::cost`] accounts for the old value that `ignore_value` keeps.
 pub fn put_bytes(request: &PutRequest) -> u64 {
     CHANGE_BYTES + request.key.len() as u64 + request.value.len() as u64
 }
 
-/// What a transaction costs, bytes: the dearer of its two branches.
+/// Returns the bytes that a transaction counts for, which are those of its larger branch.
 pub fn txn_bytes(request: &TxnRequest) -> u64 {
     operations_bytes(&request.success).max(operations_bytes(&request.failure))
 }
@@ -55,7 +60,8 @@ fn operations_bytes(operations: &[RequestOp]) -> u64 {
     operations.iter().map(bytes).sum()
 }
 
-/// What an operation adds to the store, in bytes, unless it [needs an allowance](crate::cost::needs_allowance).
+/// Returns the bytes that an operation adds to the store. If [`crate::cost::needs_allowance`] is true for the
+/// operation, use its allowance instead.
 pub fn stored_bytes(operation: &Operation) -> u64 {
     match operation {
         Operation::Put(request) => put_bytes(request),
@@ -66,17 +72,18 @@ pub fn stored_bytes(operation: &Operation) -> u64 {
     }
 }
 
-/// What a change of the v2 tree costs, bytes; 0: it adds nothing.
+/// Returns the bytes that a change of the v2 tree counts for, or 0 if it adds no data.
 fn v2_bytes(change: &V2Change) -> u64 {
     if change.refresh || change.method() == Method::Delete {
         return 0;
     }
-    // Each name in the path may become a directory. The first is the tree's own.
+
+    // Each path component may create a node, except for the first, which is a built-in directory such as `/1`.
     let nodes = change.path.iter().filter(|&&byte| byte == b'/').count().saturating_sub(1).max(1) as u64;
     nodes * CHANGE_BYTES + (change.path.len() + change.value.len()) as u64
 }
 
-/// What a change of users and roles costs, bytes; 0: it adds nothing.
+/// Returns the bytes that a change of users and roles counts for, or 0 if it adds no data.
 fn auth_bytes(operation: &Operation) -> u64 {
     let adds = matches!(
         operation,
@@ -85,59 +92,60 @@ fn auth_bytes(operation: &Operation) -> u64 {
             | Operation::AuthRoleAdd(_)
             | Operation::AuthRoleGrantPermission(_)
     );
-    // A new password replaces the old one, so only a hash of a client's own making can be much larger.
+    // A new password hash replaces the old one, so it needs space only if a client supplies an unusually long hash.
     let adds = adds
         || matches!(operation, Operation::AuthUserChangePassword(change) if change.hashed_password.len() > HASH_BYTES_MAX);
     if adds { CHANGE_BYTES + operation.encoded_len() as u64 } else { 0 }
 }
 
-/// When a write may be proposed.
+/// The decision whether a write may be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It fits.
+    /// The write fits and may be proposed at once.
     Now,
-    /// The writes under way decide whether it fits.
+    /// The write must wait for the pending writes, whose results decide whether it fits.
     Later,
-    /// It does not fit.
+    /// The write does not fit, even without the pending writes.
     Never,
 }
 
-/// A quota.
+/// A limit on the size of the store's live data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
-    /// Bytes of live data that it allows; 0: as many as there are.
+    /// The limit in bytes; 0 means no limit.
     pub bytes: u64,
 }
 
 impl Quota {
-    /// As etcd shows it: -1 without a limit.
+    /// Returns the quota as etcd reports it, where -1 means no limit.
     pub fn shown(self) -> i64 {
         if self.bytes == 0 { -1 } else { i64::try_from(self.bytes).unwrap_or(i64::MAX) }
     }
 
-    /// With the room that is kept for writes that do not let the store grow.
+    /// Returns the quota plus the reserve for upkeep writes.
     pub fn with_reserve(self) -> Self {
         let small = (self.bytes / SMALL_RESERVE_PART).min(SMALL_RESERVE_BYTES_MAX);
         let reserve = (self.bytes / RESERVE_PART).max(small);
         Self { bytes: if self.bytes == 0 { 0 } else { self.bytes.saturating_add(reserve) } }
     }
 
-    /// Whether live data of `live_bytes` is something to be warned of.
+    /// Returns whether operators should be warned at this size.
     pub fn is_warned(self, live_bytes: u64) -> bool {
         self.is_beyond(live_bytes, WARNING_PERCENT)
     }
 
-    /// Whether there is so much room that an alarm is over.
+    /// Returns whether the store is small enough for its alarm to be cleared.
     pub fn has_room(self, live_bytes: u64) -> bool {
         !self.is_beyond(live_bytes, PRESSURE_PERCENT)
     }
 
-    /// Whether `more_bytes` still fit.
+    /// Returns whether `more_bytes` still fit below the quota.
     pub fn fits(self, live_bytes: u64, more_bytes: u64) -> bool {
         self.bytes == 0 || live_bytes.saturating_add(more_bytes) < self.bytes
     }
 
-    /// Whether a write of `bytes` may be proposed while the member's own writes of `pending_bytes` are not applied.
+    /// Decides whether a write of `bytes` may be proposed. `pending_bytes` is the size of this member's writes that are
+    /// admitted but not yet applied.
     pub fn admits(self, live_bytes: u64, pending_bytes: u64, bytes: u64) -> Admission {
         if !self.fits(live_bytes, bytes) {
             return Admission::Never;
@@ -146,8 +154,9 @@ impl Quota {
         if pending_bytes == 0 || is_within_share { Admission::Now } else { Admission::Later }
     }
 
-    /// How long a write that grows the store is to wait, ms: nothing up to nine tenths, then more and more, so that whoever
-    /// writes feels the limit before it is there and compaction has time to work.
+    /// Returns the delay in ms for a write that grows the store. The delay is 0 up to 90 percent of the quota, and then
+    /// rises linearly. This back-pressure slows clients down before they reach the limit, and gives compaction time to
+    /// free space.
     pub fn delay_ms(self, live_bytes: u64) -> u64 {
         if self.has_room(live_bytes) {
             return 0;

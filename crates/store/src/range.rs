@@ -1,8 +1,9 @@
-//! Ranges of keys, as every request names them.
+//! Key ranges, which requests describe with the fields `key` and `range_end`.
 
 use bytes::Bytes;
 
-/// The end of the range of all keys with a prefix, as the wire names it: the first key behind them, or none.
+/// Returns the `range_end` that selects all keys with this prefix. It is the first key after those keys, or a zero byte
+/// (an open end) if no such key exists.
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -14,14 +15,14 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     vec![0]
 }
 
-/// Where a range of keys ends.
+/// The upper bound of a key range.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RangeEnd {
-    /// Only the key itself.
+    /// The range holds only its start key.
     Single,
-    /// Every key from the start on (etcd: `range_end` is one zero byte).
+    /// The range holds every key from its start on. etcd encodes this as a `range_end` of one zero byte.
     Open,
-    /// Keys below this one; nothing when it is not above the start.
+    /// The range ends just before this key. It is empty if this key is not greater than the start.
     Before(Bytes),
 }
 
@@ -30,12 +31,13 @@ pub enum RangeEnd {
 pub struct KeyRange {
     /// The first key.
     pub start: Bytes,
-    /// Where it ends.
+    /// The upper bound.
     pub end: RangeEnd,
 }
 
 impl KeyRange {
-    /// From the wire's two fields: an empty end names one key, a single zero byte all keys from `key` on.
+    /// Builds a range from the fields of a request. An empty `range_end` selects only `key`, and a single zero byte
+    /// selects all keys from `key` on.
     pub fn new(key: Bytes, range_end: Bytes) -> Self {
         let end = match &range_end[..] {
             [] => RangeEnd::Single,
@@ -45,12 +47,12 @@ impl KeyRange {
         Self { start: key, end }
     }
 
-    /// All keys.
+    /// Returns the range of all keys.
     pub fn all() -> Self {
         Self { start: Bytes::new(), end: RangeEnd::Open }
     }
 
-    /// Whether a key lies in the range.
+    /// Returns whether a key lies in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             RangeEnd::Single => key == self.start,
@@ -59,7 +61,7 @@ impl KeyRange {
         }
     }
 
-    /// The first key behind the range; `None`: the range has no end.
+    /// Returns the exclusive upper bound of the range, or `None` if the range has an open end.
     pub(crate) fn first_behind(&self) -> Option<Bytes> {
         match &self.end {
             RangeEnd::Single => Some([&self.start[..], &[0]].concat().into()),
@@ -68,7 +70,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether the range can hold no key at all.
+    /// Returns whether the range cannot hold any key.
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, RangeEnd::Before(end) if *end <= self.start)
     }
@@ -79,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_end_behind_their_last_key() {
+    fn prefixes_end_after_their_last_key() {
         assert_eq!(prefix_end(b"ab"), b"ac");
         assert_eq!(prefix_end(b"a\xff\xff"), b"b");
         assert_eq!(prefix_end(b"\xff\xff"), b"\0");

@@ -1,8 +1,9 @@
-//! Ranges: finding, filtering and sorting the keys.
+//! Serves range requests: finds, filters and sorts the keys.
 //!
-//! A long range gives the lock back every few thousand keys. It stays consistent, because the index keeps the versions
-//! of its revision; should compaction overtake it, it begins again at the newest revision, or, when a revision was asked
-//! for by number, says that it is compacted.
+//! A long range works in turns, and releases the lock every few thousand keys. Its result is still consistent, because
+//! the index keeps the versions of the revision being read (MVCC). Compaction can overtake the range, that is, compact
+//! this revision between two turns. The range then restarts at the newest revision, or fails with `Error::Compacted` if
+//! the request named a revision.
 
 mod items;
 
@@ -22,58 +23,60 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// How often a read without a revision begins again when compaction overtakes it.
+/// The most attempts of a read that names no revision and that compaction keeps overtaking.
 pub(crate) const RESTARTS_MAX: usize = 8;
 
-/// The most memory that one read may hold, in bytes: positions, and the keys of an answer without values.
+/// The most bytes of memory that one read may hold for record locations and for the keys of a keys-only reply.
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// The most bytes of values that one read may sort.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// The memory of a hit whose value was read, beside the record. Reading it is eight times as much work.
+/// The bytes of memory that a hit needs in a sort by value, in addition to its record. Reading the hit counts as eight
+/// times this much work.
 const VALUED_HIT_BYTES: usize = 128;
 /// The work of sorting one hit.
 const SORT_WORK: usize = 384;
-/// A range with more work is a [`LongRange`]. This much takes about 2 ms.
+/// The most work of a short range, about 2 ms. A range with more work becomes a [`LongRange`].
 pub const SHORT_WORK_MAX: u64 = 8 << 20;
 
-/// A range's answer, its key-values still on the disk.
+/// The reply to a range request. Its key-values are still on disk.
 #[derive(Clone, Debug)]
 pub struct RangeReply {
-    /// The store's revision when it was read (for the header).
+    /// The store's revision at the time of the read, for the response header.
     pub revision: i64,
-    /// Keys in the range, whatever the limit.
+    /// Number of keys in the range, regardless of the limit.
     pub count: i64,
-    /// Whether the limit cut it.
+    /// Whether the limit left out any keys.
     pub more: bool,
-    /// The records of the answer.
+    /// The key-values of the reply.
     pub items: RangeItems,
-    /// The work of finding them.
+    /// The work that was spent to find and sort the keys.
     pub work: u64,
 }
 
-/// The result of trying a range on a thread that serves others.
+/// The result of trying a range on a thread that also serves other requests.
 pub enum Ranged {
-    /// It was short.
+    /// The range was short and is complete.
     Done(RangeReply),
-    /// It belongs on another thread.
+    /// The range is long, and the caller should run it on another thread.
     Long(LongRange),
 }
 
-/// A range that takes too long for a thread that serves others.
+/// A range that takes too long for a thread that also serves other requests.
 pub struct LongRange {
     core: Arc<Core>,
     request: RangeRequest,
-    /// The revision of its transaction.
+    /// The revision of the enclosing transaction, if there is one.
     current: Option<i64>,
 }
 
 impl LongRange {
-    /// Whether it holds keys or values, which take far more memory than positions.
+    /// Returns whether the range holds keys or values in memory, which take far more space than record locations.
     pub fn holds_contents(&self) -> bool {
         self.request.keys_only || Plan::new(&self.request).sorts_values()
     }
 
-    /// Reads it. `None`: compaction overtook the transaction that it belongs to.
+    /// Runs the range to its end. Returns `None` if the revision of the enclosing transaction was compacted, so that
+    /// the transaction must restart.
     pub fn run(self) -> Result<Option<RangeReply>, Error> {
         for _ in 0..RESTARTS_MAX {
             match in_turns(&self.core, &self.request, self.current, u64::MAX) {
@@ -87,12 +90,12 @@ impl LongRange {
     }
 }
 
-/// Why a walk ended without an answer.
+/// The reason why a range ended without a reply.
 enum Stop {
     Failed(Error),
-    /// Compaction overtook a range that named no revision.
+    /// The request named no revision, and the revision being read was compacted.
     Overtaken,
-    /// It needs more work than it was given.
+    /// The range exceeded its work limit.
     Long,
 }
 
@@ -102,24 +105,25 @@ impl From<Error> for Stop {
     }
 }
 
-/// How a range is to be answered.
+/// The execution plan of a range request.
 pub(crate) struct Plan<'a> {
     request: &'a RangeRequest,
     pub(crate) keys: KeyRange,
-    /// Keys to gather at the most; 0: no bound.
+    /// The most keys to gather; 0 means no limit.
     pub(crate) gather_max: usize,
-    /// Sorted or filtered: everything gathered is needed before the limit can be applied.
+    /// Whether the keys are filtered or returned in another order than ascending by key. If so, the limit is applied
+    /// only after all gathered keys are sorted.
     pub(crate) is_sorted: bool,
 }
 
-/// A key that waits for the sort.
+/// A key that passed the filters and waits to be sorted.
 struct Hit {
-    /// The number by which it is sorted, if that is one.
+    /// The sort key in a sort by version or revision; otherwise 0.
     rank: i64,
-    /// The position of its view in [`Gathered::views`]. A location is valid only in the view of its own turn.
+    /// Index of the hit's view in [`Gathered::views`]. A location is valid only in the view of the turn that found it.
     view: u32,
     location: Location,
-    /// Its form without the value, in [`Gathered::keys`].
+    /// The bytes in [`Gathered::keys`] that hold the hit's keys-only encoding.
     shown: Range<usize>,
 }
 
@@ -141,12 +145,12 @@ impl Gathered {
         Self { items, hits: Vec::new(), views: Vec::new(), keys: Vec::new(), count: 0, more: false, work: 0 }
     }
 
-    /// The keys of hits are copied once more after the sort.
+    /// Returns the bytes of memory in use. `keys` counts twice, because it is copied into `items` after the sort.
     fn held_bytes(&self) -> usize {
         self.items.held_bytes() + self.hits.len() * size_of::<Hit>() + 2 * self.keys.len()
     }
 
-    /// `count`: the keys of the whole range, where they are more than were gathered.
+    /// Builds the reply. `count` is the number of keys in the whole range, or `None` if all of them were gathered.
     fn into_reply(self, revision: i64, count: Option<i64>) -> RangeReply {
         let count = count.unwrap_or(self.count as i64);
         RangeReply { revision, count, more: self.more, items: self.items, work: self.work }
@@ -169,7 +173,8 @@ impl<'a> Plan<'a> {
         } else if key_order || limit == 0 {
             limit
         } else {
-            // As in etcd a sort without an order comes behind the limit: of one key more than it, the first are answered.
+            // As in etcd, a request with a sort target but no sort order fetches `limit + 1` keys, sorts only those,
+            // and returns the first `limit`.
             limit.saturating_add(1)
         };
 
@@ -181,7 +186,8 @@ impl<'a> Plan<'a> {
         self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
     }
 
-    /// One turn of the walk, from the start of `keys` on. Returns where to go on.
+    /// Gathers keys for one turn, from the start of `keys`. Returns the key at which the next turn begins, or `None` if
+    /// the walk has ended.
     fn gather(&self, state: &State, keys: &KeyRange, revision: i64, gathered: &mut Gathered) -> Option<Bytes> {
         let mut work = gathered.work;
         let resume = state.walk_turn(keys, revision, &mut work, |key, version| {
@@ -206,7 +212,8 @@ impl<'a> Plan<'a> {
         resume
     }
 
-    /// As in etcd, filters come before the limit and leave the count as it is.
+    /// Adds a key to the hits if it passes the revision filters. As in etcd, filters apply before the limit and do not
+    /// change the count.
     fn note_hit(&self, gathered: &mut Gathered, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
         let request = self.request;
         let passes = (request.max_mod_revision == 0 || version.main <= request.max_mod_revision)
@@ -230,23 +237,25 @@ impl<'a> Plan<'a> {
             Ok(SortTarget::Mod) => version.main,
             _ => 0,
         };
-        let (view, shown) = (gathered.views.len() as u32 - 1, shown_from..gathered.keys.len());
+        let view = gathered.views.len() as u32 - 1;
+        let shown = shown_from..gathered.keys.len();
         gathered.hits.push(Hit { rank, view, location: version.location, shown });
     }
 
-    /// Appends a key-value as a keys-only answer shows it. As in etcd it keeps its lease only in a sort by value.
+    /// Appends a key-value without its value, for a keys-only reply. As in etcd, the lease is included only in a sort
+    /// by value.
     fn put_without_value(&self, out: &mut Vec<u8>, key: &[u8], version: &Version) {
         let lease = if self.sorts_values() { version.lease } else { 0 };
         Version { lease, ..*version }.put_key_value(out, key, &[]);
     }
 
-    /// The bytes of the records that the sort reads.
+    /// Returns the total length of the records that the sort has to read.
     fn sorted_bytes(&self, gathered: &Gathered) -> u64 {
         let lengths = gathered.hits.iter().map(|hit| u64::from(hit.location.length));
         if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }
     }
 
-    /// Sorts the hits, and makes items of those within the limit.
+    /// Sorts the hits, and moves those within the limit to the reply's items.
     fn sort(&self, gathered: &mut Gathered) -> Result<(), Error> {
         let mut hits = std::mem::take(&mut gathered.hits);
         let descending = self.request.sort_order == SortOrder::Descend as i32;
@@ -281,8 +290,9 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Answers a range under a lock that the caller holds; `current` is the newest revision that it may see. It has no limit of its
-/// own, since a command must not fail half-way: [`crate::cost`] bounds it before.
+/// Serves a range while the caller holds the lock. `current` is the newest revision that the range may see. Work and
+/// memory are not limited here, because a command must not fail halfway; [`crate::cost`] checks a command before it
+/// runs.
 pub(crate) fn range_in(
     core: &Arc<Core>,
     state: &State,
@@ -307,7 +317,8 @@ pub(crate) fn range_in(
     Ok(gathered.into_reply(current, count))
 }
 
-/// Reads a validated range if it is short. `current` is the revision of its transaction, if it has one.
+/// Serves a validated range if it is short, and otherwise returns it as a `LongRange`. `current` is the revision of the
+/// enclosing transaction, if there is one.
 pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<Ranged, Error> {
     core.counters.ranges.fetch_add(1, Relaxed);
     match in_turns(core, request, current, SHORT_WORK_MAX) {
@@ -319,6 +330,7 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
     }
 }
 
+/// Serves a range, and releases the lock between turns. Gives up with `Stop::Long` when the work exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
     let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
@@ -334,7 +346,7 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
     let mut keys = plan.keys.clone();
-    // Counting what lies behind the limit, or everything for a count, is the same walk with nothing kept.
+    // `Some` while the walk only counts keys: from the start for `count_only`, and otherwise once the limit is reached.
     let mut counting = request.count_only.then_some(0i64);
     loop {
         let resume = match &mut counting {
@@ -349,8 +361,10 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
             None => plan.gather(&state, &keys, revision, &mut gathered),
         };
         if gathered.more && counting.is_none() {
-            // etcd counts the whole range, not only the keys up to the limit: so counting starts at the range's first key.
-            (counting, keys) = (Some(0), plan.keys.clone());
+            // As in etcd, the count covers the whole range regardless of the limit, so counting restarts at the first
+            // key.
+            counting = Some(0);
+            keys = plan.keys.clone();
             continue;
         }
         let Some(start) = resume else { break };

@@ -1,6 +1,7 @@
-//! Reading the store from any thread: never waits for consensus, hardly ever for the writer.
+//! Read access to the store from any thread. A read never waits for consensus, and waits for the writer only while the
+//! writer holds the lock.
 //!
-//! Not here: ranges of keys ([`ranges`]) and transactions ([`txns`]).
+//! Range requests are implemented in [`ranges`], and read-only transactions in `txns`.
 
 mod txns;
 pub mod upkeep;
@@ -31,51 +32,51 @@ use quorate_proto::quoratepb::command::Operation;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
-/// Shared by everybody who reads. Cheap to clone.
+/// A handle for reading the store. It is cheap to clone.
 #[derive(Clone)]
 pub struct StoreReader {
     pub(crate) core: Arc<Core>,
     pub(crate) hub: WatchHub,
 }
 
-/// Figures for status and metrics.
+/// Statistics for status responses and metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// The newest revision.
     pub revision: i64,
-    /// -1: never compacted.
+    /// The revision of the latest compaction; -1 if there was none.
     pub compact_revision: i64,
-    /// The last applied index.
+    /// Index of the last applied entry.
     pub applied_index: u64,
-    /// Its term.
+    /// Term of the last applied entry.
     pub applied_term: u64,
-    /// Keys that exist.
+    /// Number of keys at the newest revision.
     pub keys: u64,
-    /// Bytes of files.
+    /// Size of the store on disk, in bytes.
     pub disk_bytes: u64,
-    /// Bytes that are alive in them.
+    /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
-    /// Leases.
+    /// Number of leases.
     pub leases: u64,
-    /// Puts since start.
+    /// Number of puts since the process started.
     pub puts: u64,
-    /// Bytes of them, as they are kept.
+    /// Encoded size of the key-values put since the process started.
     pub put_bytes: u64,
-    /// Deletes since start.
+    /// Number of range deletions since the process started.
     pub deletes: u64,
-    /// Transactions since start.
+    /// Number of transactions since the process started.
     pub txns: u64,
-    /// Ranges since start, those in transactions too.
+    /// Number of range reads since the process started, including those in transactions.
     pub ranges: u64,
-    /// Versions that compactions forgot since start.
+    /// Number of versions that compactions removed since the process started.
     pub versions_compacted: u64,
-    /// Leases granted since start.
+    /// Number of leases granted since the process started.
     pub leases_granted: u64,
-    /// Leases that ended since start.
+    /// Number of leases that were revoked or expired since the process started.
     pub leases_revoked: u64,
-    /// Those of them whose time ran out.
+    /// Number of leases that expired since the process started.
     pub leases_expired: u64,
-    /// Digest of the applied state: equal on all members at one applied index.
+    /// Digest of the applied state. All members have the same digest at the same applied index.
     pub digest: u64,
 }
 
@@ -84,32 +85,32 @@ impl StoreReader {
         Self { core, hub }
     }
 
-    /// The newest revision.
+    /// Returns the newest revision.
     pub fn revision(&self) -> i64 {
         self.core.revision.load(Acquire)
     }
 
-    /// The newest revision whose time is known; 0: there is none.
+    /// Returns the newest revision whose time is known, or 0 if there is none.
     pub fn marked_revision(&self) -> i64 {
         self.core.state.read().times.newest()
     }
 
-    /// The revision that was the newest at a time, s since 1970.
+    /// Returns the revision that was current at a time, given in seconds since 1970.
     pub fn revision_at(&self, unix_s: i64) -> Result<i64, Unknown> {
         self.core.state.read().times.revision_at(unix_s)
     }
 
-    /// The first known time at which the store had a revision, s since 1970.
+    /// Returns the earliest time at which the store is known to have reached `revision`, in seconds since 1970.
     pub fn time_of(&self, revision: i64) -> Option<i64> {
         self.core.state.read().times.time_of(revision)
     }
 
-    /// The store behind the last whole entry.
+    /// Returns a summary of the state after the last completely applied entry.
     pub fn boundary(&self) -> Boundary {
         self.core.state.read().boundary()
     }
 
-    /// The continuous backup, and the data that it is there for.
+    /// Returns the state of the continuous backup, together with a summary of the applied state.
     pub fn backup(&self) -> BackupView {
         let state = self.core.state.read();
         BackupView {
@@ -119,12 +120,12 @@ impl StoreReader {
         }
     }
 
-    /// The last applied index.
+    /// Returns the index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
         self.core.applied_index.load(Acquire)
     }
 
-    /// Figures.
+    /// Returns the statistics for status responses and metrics.
     pub fn stats(&self) -> StoreStats {
         let state = self.core.state.read();
         let counters = &self.core.counters;
@@ -158,95 +159,99 @@ impl StoreReader {
         }
     }
 
-    /// As [`Self::range`], but leaves a long one to the caller.
+    /// Runs a validated range request if it is short. Returns a long range unfinished, so that the caller can run it on
+    /// another thread.
     pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
         ranges::begin(&self.core, request, None)
     }
 
-    /// The cost of a write as of what is applied; `None` if its work is above `work_max`.
+    /// Estimates the cost of a write on the applied state. Returns `None` if its work exceeds `work_max`.
     pub fn cost(&self, operation: &Operation, work_max: u64, hidden: &cost::Hidden<'_>) -> Option<Cost> {
         cost::estimate(&self.core, operation, work_max, hidden)
     }
 
-    /// HashKV at a revision (0: the newest). Reads the whole history: not on a network thread.
+    /// Computes HashKV at a revision, where 0 means the newest. This reads the whole history, so do not call it on a
+    /// network thread.
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, Error> {
         hash::hash_kv(&self.core, revision)
     }
 
-    /// Whether a lease exists and has keys.
+    /// Returns whether a lease exists and has keys.
     pub fn lease_has_keys(&self, id: i64) -> bool {
         self.core.state.read().leases.get(id).is_some_and(|lease| !lease.keys.is_empty())
     }
 
-    /// A lease's granted TTL in seconds; `None`: no such lease.
+    /// Returns a lease's granted TTL in seconds, or `None` if the lease does not exist.
     pub fn lease_ttl(&self, id: i64) -> Option<i64> {
         self.core.state.read().leases.get(id).map(|lease| lease.ttl_s)
     }
 
-    /// All leases: id and granted TTL, ascending ids.
+    /// Returns the id and the granted TTL in seconds of every lease, sorted by id.
     pub fn leases(&self) -> Vec<(i64, i64)> {
         self.core.state.read().leases.iter().map(|(id, lease)| (id, lease.ttl_s)).collect()
     }
 
-    /// The keys attached to a lease, sorted.
+    /// Returns the keys attached to a lease, in sorted order.
     pub fn lease_keys(&self, id: i64) -> Vec<Bytes> {
         self.core.state.read().leases.get(id).map_or_else(Vec::new, |lease| lease.keys.iter().cloned().collect())
     }
 
-    /// The members, ascending ids.
+    /// Returns the members, sorted by id.
     pub fn members(&self) -> Vec<Member> {
         self.core.state.read().members.to_vec()
     }
 
-    /// The table of members, with the replacements under way.
+    /// Returns the table of members, including replacements that are in progress.
     pub fn membership(&self) -> crate::members::Membership {
         self.core.state.read().members.clone()
     }
 
-    /// Members that were removed and may not come back under their old id.
+    /// Returns whether the member with this id was removed. A removed member cannot rejoin under its old id.
     pub fn is_removed(&self, id: u64) -> bool {
         self.core.state.read().members.is_removed(id)
     }
 
-    /// Raised alarms, as clients see them.
+    /// Returns the active alarms as clients see them.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         upkeep::shown(self.core.state.read().alarm_members())
     }
 
-    /// What every member understands. Takes no lock.
+    /// Returns the cluster's feature level, which every member supports. Takes no lock.
     pub fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
-    /// The fingerprint of the data that a restore or an import gave the cluster. `EMPTY_SEED`: it began without
-    /// data. 0: this store does not know.
+    /// Returns the fingerprint of the data that a restore or an import gave the cluster. Returns `EMPTY_SEED` if the
+    /// cluster began without data, and 0 if this store does not know the seed.
     pub fn seed(&self) -> u64 {
         self.core.state.read().seed
     }
 
-    /// The cluster version, for example "3.7.0"; empty before the first leader set it.
+    /// Returns the cluster version, for example "3.7.0". It is empty until the first leader has set it.
     pub fn cluster_version(&self) -> String {
         self.core.state.read().cluster_version.clone()
     }
 
-    /// The version that the cluster goes down to, for example "3.6.0"; empty: it does not.
+    /// Returns the target version of the downgrade in progress, for example "3.6.0", or an empty string if there is no
+    /// downgrade.
     pub fn downgrade_target(&self) -> String {
         self.core.state.read().downgrade_target.clone()
     }
 
-    /// Whether a downgrade to this version could begin.
+    /// Checks that a downgrade to this version could begin.
     pub fn check_downgrade(&self, target: &str) -> Result<(), Error> {
         let state = self.core.state.read();
         downgrade::check(&state.cluster_version, &state.downgrade_target, target)
     }
 
-    /// Reads a node of the v2 tree as of what is applied: the tree's index, and the node or why not. `now_ns` is what
-    /// times to live are counted from.
+    /// Reads a node of the v2 tree from the applied state. Returns the tree's index, and the node or an error.
+    /// Remaining TTLs are computed relative to `now_ns`.
     pub fn v2_get(&self, path: &[u8], recursive: bool, now_ns: i64) -> (u64, Result<Image, Fault>) {
         let (index, found) = {
             let state = self.core.state.read();
             (state.v2.index(), state.v2.get(path, recursive, now_ns))
         };
+
         self.core.v2_stats.count(Action::Get, found.is_ok());
         if recursive {
             self.core.v2_stats.count_recursive_get();
@@ -254,81 +259,83 @@ impl StoreReader {
         (index, found)
     }
 
-    /// The content of a file of the v2 tree, by its clean path. Counts as a read, as in etcd.
+    /// Returns the value of a key in the v2 tree, given its normalized path. As in etcd, this counts as a read in the
+    /// v2 statistics.
     pub fn v2_value(&self, path: &[u8]) -> Option<Bytes> {
         let value = self.core.state.read().v2.value(path).cloned();
         self.core.v2_stats.count(Action::Get, value.is_some());
         value
     }
 
-    /// Begins to watch the v2 tree. `wake` is called, from any thread, when there may be something to take.
+    /// Starts a watch on the v2 tree. `wake` is called, from any thread, when the watcher may have new events.
     pub fn v2_watch(&self, spec: &WatchSpec, wake: Wake) -> Result<Watcher, Fault> {
         self.core.v2_stats.count_watch();
         self.core.v2_hub.watch(&self.core.state.read().v2, spec, wake)
     }
 
-    /// Changes whenever users and roles of the v2 API do, or those of the v3 API: whoever was let through to the v2 tree for long is
-    /// judged again then.
+    /// Returns a value that changes whenever the users or roles of the v2 or v3 API change. A long-running v2 request,
+    /// such as a watch, must then be authorized again.
     pub fn v2_rights_mark(&self) -> (u64, u64) {
         (self.core.v2_hub.accounts_index(), self.core.auth_mark.load(Acquire))
     }
 
-    /// The v2 tree's index.
+    /// Returns the v2 tree's index.
     pub fn v2_index(&self) -> u64 {
         self.core.state.read().v2.index()
     }
 
-    /// When the next node of the v2 tree dies, ns since 1970.
+    /// Returns the time at which the next node of the v2 tree expires, in ns since 1970.
     pub fn v2_next_deadline_ns(&self) -> Option<i64> {
         self.core.state.read().v2.next_deadline_ns()
     }
 
-    /// What was asked of the v2 tree since start.
+    /// Returns the counts of v2 requests since the process started.
     pub fn v2_stats(&self) -> StatsCounts {
         self.core.v2_stats.counts(self.core.v2_hub.watchers())
     }
 
-    /// Where watchers register.
+    /// Returns the hub at which watchers register.
     pub fn watch_hub(&self) -> &WatchHub {
         &self.hub
     }
 
-    /// Whether any key of the range exists at the head revision.
+    /// Returns whether any key of the range exists at the newest revision.
     pub fn any(&self, range: &KeyRange) -> bool {
         self.core.state.read().index.count_live(range) > 0
     }
 
-    /// The compact revision; -1: never compacted.
+    /// Returns the revision of the latest compaction, or -1 if there was none.
     pub fn compact_revision(&self) -> i64 {
         self.core.state.read().compact_revision
     }
 
-    /// The compaction up to which unreachable versions are forgotten (the `physical` part of a compaction).
+    /// Returns the revision of the latest compaction whose unreachable versions have all been removed from the index. A
+    /// compaction request with `physical` set waits for this.
     pub fn compacted_revision(&self) -> i64 {
         self.core.compacted_revision.load(Acquire)
     }
 
-    /// Users, roles and permissions as of what is applied.
+    /// Returns the users, roles and permissions of the applied state.
     pub fn auth(&self) -> Arc<AuthView> {
         self.core.auth.read().clone()
     }
 
-    /// Whether auth is on: one atomic load.
+    /// Returns whether auth is enabled. Takes no lock.
     pub fn auth_enabled(&self) -> bool {
         self.core.auth_mark.load(Acquire) & 1 == 1
     }
 
-    /// A number that changes whenever users, roles or rights do: one atomic load.
+    /// Returns a number that changes whenever users, roles or permissions change. Takes no lock.
     pub fn auth_mark(&self) -> u64 {
         self.core.auth_mark.load(Acquire)
     }
 
-    /// The auth revision: one atomic load.
+    /// Returns the auth revision. Takes no lock.
     pub fn auth_revision(&self) -> u64 {
         self.core.auth_mark.load(Acquire) >> 1
     }
 
-    /// Whether a caller may do something, as of what is applied. One atomic load while auth is off.
+    /// Checks that the applied state permits the caller to perform `act`. Takes no lock while auth is disabled.
     pub fn authorize(&self, caller: Option<&Caller>, act: Act<'_>) -> Result<(), AuthError> {
         if !self.auth_enabled() {
             return Ok(());
@@ -340,8 +347,8 @@ impl StoreReader {
         self.auth().authorize(caller, act, &Leases::default())
     }
 
-    /// Reads on a caller's behalf: its right is judged before, and once more when users or roles changed meanwhile, so
-    /// that nothing is shown that was written after it was taken away.
+    /// Authorizes the caller and runs `read`. If users or roles changed during the read, authorizes the caller again.
+    /// So the caller never sees data that was written after its permission was revoked.
     pub fn read_as<T>(
         &self,
         caller: Option<&Caller>,
@@ -357,27 +364,28 @@ impl StoreReader {
         Ok(result)
     }
 
-    /// A pass over all records, to find broken ones.
+    /// Starts a scrub, which reads all records to find broken ones.
     pub fn scrub(&self) -> Scrub {
         Scrub::new(self.core.clone())
     }
 
-    /// Whether nothing may be told to clients: the state is known to be wrong. One atomic load.
+    /// Returns whether the store is quarantined: its state cannot be trusted and must not be served to clients. Takes
+    /// no lock.
     pub fn is_quarantined(&self) -> bool {
         self.core.quarantined.load(Acquire)
     }
 
-    /// The alarms that the cluster raised by itself, in order.
+    /// Returns the alarms that the cluster raised itself, sorted by member id.
     pub fn own_alarms(&self) -> Vec<AlarmMember> {
         self.core.state.read().own_alarm_members()
     }
 
-    /// Bytes that count for the quota: keys, values and the history that is kept. One atomic load.
+    /// Returns the bytes that count toward the quota, including keys, values and uncompacted history. Takes no lock.
     pub fn live_bytes(&self) -> u64 {
         self.core.counters.live_bytes.load(Relaxed)
     }
 
-    /// Why the member may not be trusted any more, once a stored record was found broken.
+    /// Returns the reason why the store is marked as corrupt, or `None` if it is not.
     pub fn corrupt_reason(&self) -> Option<String> {
         if !self.core.corrupt.load(Acquire) {
             return None;

@@ -1,10 +1,10 @@
-//! The store's writer: one owner applies the log's entries in order and keeps the files.
+//! The write side of the store. A single owner applies the log entries in order and manages the files.
 //!
-//! Invariant: a checkpoint names an applied index and exactly the records, leases, alarms and members that applying up to
-//! it made, so that the index and its effects can't part. What lies beyond is cut off at the next start and made again
-//! from the log.
+//! A checkpoint holds an applied index together with exactly the records, leases, alarms and members that the entries
+//! up to this index produced. So the index and its effects always agree, even after a crash. The next start discards
+//! everything that was written after the checkpoint, and the later entries are applied again from the Raft log.
 
-use crate::apply::Applier;
+use crate::apply::{AppliedCompaction, Applier};
 use crate::auth::AuthView;
 use crate::backup::Backup;
 use crate::compaction::Compaction;
@@ -25,7 +25,7 @@ use crate::outcome::{Outcome, Reply, ReplyBody};
 use crate::quota::SHORTAGE;
 use crate::reader::StoreReader;
 use crate::revlog::{RevLog, RevLogConfig};
-use crate::state::{Core, Counters, State, auth_mark};
+use crate::state::{Alarm, Core, Counters, State, auth_mark};
 use crate::times::Times;
 use crate::v2;
 use crate::watch::{EventRecord, WatchHub};
@@ -39,60 +39,61 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
-/// Commands applied under one hold of the lock, so that readers wait some 100 us at the most.
+/// The most commands that are applied without releasing the lock. This keeps a reader's wait to about 100 microseconds.
 const COMMANDS_PER_TURN: usize = 64;
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
 
-/// The seed of a cluster that began without data, from its first entry on. No fingerprint has this value.
+/// The seed that a cluster without initial data gets with its first log entry. No fingerprint of restored or imported
+/// data has this value.
 pub const EMPTY_SEED: u64 = 1;
 
-/// Sizes that a member may choose for itself.
+/// Settings that may differ between members.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreConfig {
-    /// Of the revision log.
+    /// Segment and buffer sizes of the revision log.
     pub revlog: RevLogConfig,
 }
 
-/// How a new store begins; the same on every member of the cluster.
+/// The initial contents of a new store. They must be the same on every member of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Bootstrap {
-    /// The first members.
+    /// The initial members of the cluster.
     pub members: Vec<Member>,
-    /// Raft's view of them.
+    /// The Raft configuration of the initial members.
     pub conf_state: ConfState,
 }
 
-/// Where the store stands.
+/// A summary of the applied state, from which consensus resumes.
 #[derive(Clone, Debug, Default)]
 pub struct Position {
-    /// The last applied index; 0: a new store.
+    /// Index of the last applied entry; 0 for a new store.
     pub applied_index: u64,
-    /// That entry's term.
+    /// Term of the last applied entry.
     pub applied_term: u64,
-    /// Voters and learners. A cluster that bootstraps names its first voters at index 0; a member that joins names none, and
-    /// begins with a snapshot.
+    /// The voters and learners. A bootstrapping member already has its initial voters at index 0. A joining member has
+    /// none until it receives a snapshot.
     pub conf_state: ConfState,
-    /// The leases.
+    /// All existing leases.
     pub leases: Vec<LeaseRecord>,
-    /// The members.
+    /// The table of members.
     pub members: Membership,
-    /// The applied index, if the store came from another member and nothing was applied since; else 0.
+    /// The applied index if the store was received from another member and no entry was applied since; otherwise 0.
     pub received_index: u64,
-    /// What every member understands.
+    /// The cluster's feature level, which every member supports.
     pub feature_level: FeatureLevel,
-    /// The clock of the v2 tree at its newest command, ns since 1970; `None`: it has none yet.
+    /// The clock of the v2 tree as of its latest command, in ns since 1970; `None` if the clock was never set.
     pub v2_time_ns: Option<i64>,
 }
 
-/// What becomes of a store whose segments are broken.
+/// The way to open a store that has broken segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnBroken {
     Refuse,
     Quarantine,
 }
 
-/// The writer.
+/// The single writer of the replicated state and its files.
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     config: StoreConfig,
@@ -102,7 +103,7 @@ pub struct Store {
     hub: WatchHub,
     pub(crate) conf_state: ConfState,
     scratch: Vec<u8>,
-    /// The applied index at which it came from another member; 0: it did not.
+    /// The applied index at which the store was received from another member; 0 if it was not received.
     pub(crate) received_index: u64,
     pub(crate) bytes_since_checkpoint: u64,
     pub(crate) is_checkpoint_under_way: bool,
@@ -110,24 +111,26 @@ pub struct Store {
     unfinished: Option<Unfinished>,
 }
 
-/// An entry of which some commands are applied: the next one needs a record that cannot be read.
+/// A partly applied entry, whose next command needs a record that cannot be read.
 struct Unfinished {
     index: u64,
-    /// Commands that are applied.
+    /// Number of commands that are already applied.
     done: usize,
     outcome: Outcome,
-    compacted: Vec<(i64, i64)>,
+    compacted: Vec<AppliedCompaction>,
 }
 
 impl Store {
-    /// Opens the store below `root`, or makes a new one.
+    /// Opens the store in the folder `root`, or creates a new store there.
     pub fn open(disk: Arc<dyn Disk>, root: &str, config: StoreConfig, bootstrap: Bootstrap) -> Result<Self, DiskError> {
         Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
     }
 
-    /// Like [`Self::open`]; but with segments that are broken it opens without any records, quarantined, if there are other
-    /// members that could give this one another store. Nothing may be done with it then but to receive and install one.
-    /// The broken files stay as they are until then.
+    /// Opens the store like [`Self::open`], but tolerates broken segments if the cluster has other members that can
+    /// send a replacement.
+    ///
+    /// A store with broken segments opens quarantined and without records. The caller may then only receive and install
+    /// a snapshot. The broken files stay untouched until then.
     pub fn open_to_repair(
         disk: Arc<dyn Disk>,
         root: &str,
@@ -149,6 +152,7 @@ impl Store {
         if is_new {
             home.ensure_new()?;
         }
+
         let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
             revision: FIRST_REVISION,
             compact_revision: -1,
@@ -157,6 +161,7 @@ impl Store {
             conf_state: Some(bootstrap.conf_state),
             ..Checkpoint::default()
         });
+
         let (log, state, broken) = match load(&disk, &home, config, &checkpoint, None) {
             Ok((log, state)) => (log, state, None),
             Err(error @ DiskError::Corrupt { .. })
@@ -169,6 +174,7 @@ impl Store {
             }
             Err(error) => return Err(error),
         };
+
         let revision = state.revision;
         let compact_revision = state.compact_revision;
         let core = Arc::new(Core {
@@ -205,6 +211,7 @@ impl Store {
             compaction: Compaction::resume(compact_revision),
             unfinished: None,
         };
+
         let auth = store.core.auth.read().clone();
         store.core.set_auth(&auth);
         store.count_sizes();
@@ -218,7 +225,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Writes files anew that were broken or missing when this was opened, and of which there was a copy; answers what was wrong.
+    /// Rewrites the files that were broken or missing when the store was opened, and whose contents were read from a
+    /// redundant copy. Returns the errors that were found in them.
     pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
         let damaged = self.home.take_damaged();
         if !damaged.is_empty() && !self.reader().is_quarantined() {
@@ -228,16 +236,17 @@ impl Store {
         Ok(damaged)
     }
 
-    /// For reading, from any thread.
+    /// Returns a handle that reads the store from any thread.
     pub fn reader(&self) -> StoreReader {
         StoreReader::new(self.core.clone(), self.hub.clone())
     }
 
+    /// Returns `applied_index` if the store was received from another member at exactly this index, and otherwise 0.
     pub(crate) fn received_index_at(&self, applied_index: u64) -> u64 {
         if self.received_index == applied_index { applied_index } else { 0 }
     }
 
-    /// Where the store stands.
+    /// Returns a summary of the applied state.
     pub fn position(&self) -> Position {
         let state = self.core.state.read();
         Position {
@@ -252,10 +261,11 @@ impl Store {
         }
     }
 
-    /// Applies an entry of commands; `wanted` says whose callers wait here.
+    /// Applies a log entry that holds a batch of commands. `wanted` returns whether the caller of a command id waits at
+    /// this member.
     ///
-    /// After [`DiskError::Corrupt`] the store may be [`Self::is_unfinished`]: then what the entry needs was only read, and the
-    /// same call goes on where it stopped, once the record can be read again.
+    /// After [`DiskError::Corrupt`], check [`Self::is_unfinished`]. If it is true, the failed command has changed
+    /// nothing. Repeat the call once the record is repaired, and it resumes at that command.
     pub fn apply_commands(
         &mut self,
         index: u64,
@@ -264,15 +274,18 @@ impl Store {
         wanted: &dyn Fn(u64) -> bool,
     ) -> Result<Outcome, DiskError> {
         self.bytes_since_checkpoint += batch.len() as u64;
-        // The entry was encoded by a member of this release's format and checked by the log's checksum.
+        // Decoding should not fail: a member encoded the entry in this format, and the log's checksum has verified it.
         let batch = CommandBatch::decode(batch)
             .map_err(|error| DiskError::corrupt("log", index, format!("entry {index} is no command batch: {error}")))?;
+
         let resumed = self.unfinished.take();
-        // Events of what was applied before are gone: watchers read them from history.
+        // The events from the first part of a resumed entry were dropped, so watchers read the whole entry from
+        // history.
         let watched = resumed.is_none() && self.hub.is_watched();
         let begun = Unfinished { index, done: 0, outcome: Outcome::default(), compacted: Vec::new() };
         let Unfinished { index: begun_index, mut done, mut outcome, mut compacted } = resumed.unwrap_or(begun);
         assert_eq!(begun_index, index, "an unfinished entry is finished before the next one");
+
         let mut events: Vec<EventRecord> = Vec::new();
         let mut turns = batch.commands[done..].chunks(COMMANDS_PER_TURN).peekable();
         while let Some(commands) = turns.next() {
@@ -289,10 +302,12 @@ impl Store {
                 term,
                 compacted: &mut compacted,
             };
+
             for command in commands {
                 let revision = applier.state.revision;
                 let applied = applier.apply(command, command.id != 0 && wanted(command.id));
                 if let Err(error) = applied {
+                    // The entry can be resumed only if the failed command has not written anything yet.
                     if matches!(error, DiskError::Corrupt { .. }) && applier.state.revision == revision {
                         self.core.broken(&error);
                         self.unfinished = Some(Unfinished { index, done, outcome, compacted });
@@ -301,20 +316,23 @@ impl Store {
                 }
                 done += 1;
             }
+
             if turns.peek().is_none() {
                 (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
             }
             self.core.revision.store(state.revision, Release);
         }
-        for (previous, revision) in compacted {
+
+        for AppliedCompaction { previous, revision } in compacted {
             self.compaction.add(previous, revision);
         }
         self.applied(index, term, watched.then_some(&mut events));
         Ok(outcome)
     }
 
-    /// Whether an entry is applied in part, because a command needs a record that cannot be read. Until it is repaired, and the
-    /// entry applied again, nothing else may be applied, and no checkpoint or snapshot made.
+    /// Returns whether an entry is only partly applied, because a command needs a record that cannot be read. Until the
+    /// record is repaired and the entry is applied again, the caller must not apply other entries or make a checkpoint
+    /// or snapshot.
     pub fn is_unfinished(&self) -> bool {
         self.unfinished.is_some()
     }
@@ -324,8 +342,11 @@ impl Store {
         self.applied(index, term, Some(&mut Vec::new()));
     }
 
-    /// Applies a change of members: `verdict` is the configuration behind it, or why it was refused; `change` is the
-    /// encoded `Command` that asked for it (empty: raft changed by itself). `is_local` says whose callers wait here.
+    /// Applies a membership change.
+    ///
+    /// `verdict` is the Raft configuration after the change, or the reason why the change was refused. `change` is the
+    /// encoded `Command` that requested it, and is empty if Raft made the change by itself. `is_local` returns whether
+    /// the caller of a command id waits at this member.
     pub fn apply_members(
         &mut self,
         index: u64,
@@ -343,24 +364,32 @@ impl Store {
             if let Ok(conf_state) = &verdict {
                 let before = state.members.removed();
                 state.members.apply(change.as_ref(), conf_state);
+
+                // etcd keeps its members in the v2 tree, so each change of a member advances the v2 index.
                 let changed = change.as_ref().and_then(|change| change.member.as_ref()).map(|member| member.id);
                 if let Some(id) = changed.filter(|id| !state.members.is_removed(*id)) {
                     state.v2.note_member(id);
                 }
                 for id in state.members.removed().into_iter().filter(|id| !before.contains(id)) {
-                    // etcd deletes a removed member's record and makes another.
+                    // A removal counts twice: etcd deletes the member's record and writes another that marks it as
+                    // removed.
                     (0..2).for_each(|_| state.v2.note_member(id));
                 }
+
+                // Clear the alarms that the cluster raised for members that have left.
                 let gone = |state: &State, id: u64| id != 0 && state.members.get(id).is_none();
-                let over: Vec<_> = state.own_alarms.iter().copied().filter(|alarm| gone(&state, alarm.0)).collect();
-                for alarm in over {
+                let stale: Vec<_> =
+                    state.own_alarms.iter().copied().filter(|alarm| gone(&state, alarm.member_id)).collect();
+                for alarm in stale {
                     state.own_alarms.remove(&alarm);
                     state.alarms.remove(&alarm);
                     outcome.alarms_changed = true;
                 }
+
                 let members = state.members.to_vec();
                 state.digest(&members.iter().flat_map(Message::encode_to_vec).collect::<Vec<u8>>());
             }
+
             outcome.members_changed = verdict.is_ok();
             if id != 0 && is_local(id) {
                 let reply = verdict
@@ -370,6 +399,7 @@ impl Store {
                 outcome.replies.push((id, reply));
             }
         }
+
         if let Ok(conf_state) = verdict {
             self.conf_state = conf_state;
         }
@@ -377,74 +407,84 @@ impl Store {
         outcome
     }
 
-    /// The end of every entry: watchers first, so that whoever is answered finds its event already handed out.
+    /// Finishes an entry. Watchers get its events before the applied index is published, and so before any caller gets
+    /// its reply.
     fn applied(&mut self, index: u64, term: u64, events: Option<&mut Vec<EventRecord>>) {
         let revision = {
             let mut state = self.core.state.write();
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
-            // Restored and imported stores begin at a later entry.
+            // Only a cluster without initial data applies entry 1. Restored and imported stores begin at a later entry.
             if index == 1 && state.seed == 0 {
                 state.seed = EMPTY_SEED;
             }
             state.revision
         };
+
         self.hub.publish(revision, events);
         self.core.applied_index.store(index, Release);
         self.count_sizes();
     }
 
+    /// Updates the sizes and the shortage flag that readers load without the lock.
     fn count_sizes(&mut self) {
         let counters = &self.core.counters;
-        // It lies in the checkpoint, and none of it is ever dead there.
+        // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
+        // both as disk bytes and as live bytes.
         let (beside_log, is_short) = {
             let state = self.core.state.read();
-            (state.bytes_beside_log(), state.alarms.iter().any(|&(_, alarm)| alarm == SHORTAGE))
+            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == SHORTAGE))
         };
         let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
+
         counters.disk_bytes.store(self.log.disk_bytes() + beside_log, Relaxed);
         counters.is_short.store(is_short, Relaxed);
         counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
     }
 
-    /// Bytes of entries applied since the latest checkpoint was begun: what a start would have to apply again.
+    /// Returns the bytes of the entries applied since the latest checkpoint began. A restart would have to apply these
+    /// entries again.
     pub fn bytes_since_checkpoint(&self) -> u64 {
         self.bytes_since_checkpoint
     }
 
-    /// The store as it is, to be sent while it goes on. Touches no disk: what was applied is durable in the logs of a quorum,
-    /// so nothing of it needs to be durable here.
+    /// Returns a snapshot of the current state, which can be sent while more entries are applied. This needs no disk
+    /// access or fsync, because every applied entry is already durable in the logs of a quorum.
     pub fn snapshot(&self) -> BuiltSnapshot {
         BuiltSnapshot { checkpoint: self.checkpoint_of(self.log.references()), segments: self.log.view() }
     }
 
-    /// The store as it is, for a backup.
+    /// Returns a snapshot of the current state for a backup.
     pub fn moment(&self) -> Moment {
         Moment { snapshot: self.snapshot(), compacted_revision: self.core.compacted_revision.load(Acquire) }
     }
 
-    /// Begins to receive a snapshot beside the store in use.
+    /// Begins to receive a snapshot into a separate folder. The current store stays in use.
     pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
         self.home.receive(self.log.view(), !self.core.corrupt.load(Acquire))
     }
 
-    /// Replaces the store by a received snapshot, durably; readers and watchers go on with it.
+    /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
+    /// v2 watches end.
     ///
     /// # Panics
     ///
-    /// While a checkpoint is under way: its files would be removed beneath it.
+    /// Panics if a checkpoint is being written, because its files would be removed during the write.
     pub fn install(&mut self, received: Received) -> Result<(), DiskError> {
         assert!(!self.is_checkpoint_under_way, "a store is replaced when its checkpoint has ended");
+
         self.home.promote(&received)?;
         let Received { checkpoint, loading, .. } = received;
         let (log, state) = load(&self.disk, &self.home, self.config, &checkpoint, loading)?;
-        let (revision, applied_index) = (state.revision, state.applied_index);
+        let revision = state.revision;
+        let applied_index = state.applied_index;
+
         self.unfinished = None;
         self.compaction = Compaction::resume(state.compact_revision);
         self.core.compacted_revision.store(state.compact_revision, Release);
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
         {
-            // What was wanted is of the old store's files.
+            // The pending repairs refer to the old store's files, so they are dropped together with the old state.
             let mut damage = self.core.damage.lock();
             let mut shared = self.core.state.write();
             self.core.set_auth(&state.auth);
@@ -453,12 +493,14 @@ impl Store {
             *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
         }
+
         self.core.corrupt.store(false, Release);
         self.core.quarantined.store(false, Release);
         *self.core.corrupt_reason.lock() = None;
         self.conf_state = checkpoint.conf_state.unwrap_or_default();
         self.received_index = checkpoint.received_index;
         self.bytes_since_checkpoint = 0;
+
         self.core.revision.store(revision, Release);
         self.hub.reset(revision);
         self.core.v2_hub.end_all();
@@ -467,55 +509,60 @@ impl Store {
         Ok(())
     }
 
-    /// From here on nothing of this state may be told to clients, until another one is installed. `reason`: for whoever
-    /// asks why.
+    /// Quarantines the store: no data may be served to clients until a snapshot is installed. Readers report `reason`,
+    /// unless an earlier reason is already recorded.
     pub fn quarantine(&self, reason: &str) {
         self.core.corrupt_reason.lock().get_or_insert_with(|| reason.to_owned());
         self.core.corrupt.store(true, Release);
         self.core.quarantined.store(true, Release);
     }
 
-    /// One bounded step of compaction: forgets unreachable versions, then gives their space back. Answers whether there
-    /// is more to do.
+    /// Does one bounded step of background work: deletes an obsolete file, or advances compaction. Returns whether
+    /// there is more to do.
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let more = self.delete_file()? || self.compaction.step(&self.core, &mut self.log, bytes_max)?;
         self.count_sizes();
         Ok(more)
     }
 
-    /// Memory of what compaction forgot, bytes. It stays until it is asked for with [`Self::give_back`].
+    /// Returns the bytes of memory that compacted versions still occupy. Only [`Self::give_back`] frees this memory.
     pub fn spent_bytes(&self) -> usize {
         self.compaction.spent.bytes()
     }
 
-    /// Gives about `bytes` of [`Self::spent_bytes`] back.
+    /// Frees about `bytes` of the memory that [`Self::spent_bytes`] reports.
     pub fn give_back(&mut self, bytes: usize) {
         self.compaction.spent.give_back(bytes);
     }
 
-    /// Records were repaired, or found broken that nobody needs: the next steps of [`Self::maintain`] move what lives in their files
-    /// into new ones. The old files go with the next checkpoint; a crash before that finds them, broken as they were.
+    /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
+    /// after records were repaired, or after broken records turned out to be unneeded.
+    ///
+    /// The old files are deleted after the next checkpoint. After a crash before that checkpoint, the store opens with
+    /// the old, damaged files.
     pub fn renew(&mut self) {
         self.compaction.look_for_files();
     }
 
-    /// The next steps of [`Self::maintain`] give back the space of everything that is dead: without this, a file stays until half of
-    /// it is.
+    /// Makes the next steps of [`Self::maintain`] reclaim dead space even in segments that are mostly live. Normally a
+    /// segment is rewritten only when half of it is dead.
     pub fn defragment(&mut self) {
         self.compaction.defragment();
     }
 
-    /// The end of a graceful stop: what is applied need not be applied again.
+    /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
+    /// is skipped if an entry is only partly applied.
     pub fn close(mut self) -> Result<(), DiskError> {
         if self.unfinished.is_some() { Ok(()) } else { self.checkpoint().map(|_| ()) }
     }
 }
 
-fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<(u64, i32)> {
-    alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect()
+fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<Alarm> {
+    alarms.iter().map(|alarm| Alarm { member_id: alarm.member_id, kind: alarm.alarm }).collect()
 }
 
-/// Reads what a checkpoint names, or what is left of it. `ahead`: its segments, if they were read when they arrived.
+/// Loads the revision log and the state that a checkpoint describes. `ahead` holds the segments of a snapshot that were
+/// already read as they arrived.
 fn load(
     disk: &Arc<dyn Disk>,
     home: &Home,
@@ -531,12 +578,13 @@ fn load(
             loading
         }
     };
+
     let Loaded { log, index, leases } = loading.finish(config.revlog)?;
     let state = state_of(checkpoint, &log, index, leases);
     Ok((log, state))
 }
 
-/// The state of a checkpoint with these records.
+/// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.
 fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leases) -> State {
     State {
         index,

@@ -1,7 +1,8 @@
-//! Transactions: whether everything that their comparisons choose can be done, and the doing.
+//! Checks and executes transactions.
 //!
-//! As in etcd all comparisons, nested ones too, are judged on the state before the first operation; then every operation
-//! that they choose is checked; only then is anything changed, so that a transaction that fails leaves nothing behind.
+//! As in etcd, a transaction has three phases. First all comparisons, including nested ones, are evaluated on the state
+//! before the transaction. Then every chosen operation is checked. Only then are the operations executed, so a
+//! transaction that fails changes nothing.
 
 mod choosing;
 
@@ -23,7 +24,7 @@ use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// An outcome for the caller, or a fault that stops the member.
+/// The reason why a command failed: an error for the caller, or a fault of this member's files.
 pub(crate) enum Failure {
     Outcome(Error),
     Disk(DiskError),
@@ -41,7 +42,7 @@ impl From<DiskError> for Failure {
     }
 }
 
-/// The steps of a transaction.
+/// Evaluates all comparisons at the newest revision without pausing, and returns the chosen steps.
 pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
     let mut choosing = Choosing::new(request);
     loop {
@@ -51,16 +52,16 @@ pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<S
     }
 }
 
-/// The steps of a transaction that is left nothing to write, as things stand, and that nothing but its comparisons stops: its answer
-/// can be read instead of replicated. `None`: it has to be applied, if only to find out.
+/// Returns the chosen steps if none of them writes in the current state. Such a transaction can be served as a read,
+/// without a log entry. Returns `None` if the transaction must go through the log.
 pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
-    // What an alarm refuses depends on the whole of the transaction.
+    // An alarm can refuse a transaction because of a branch that is not chosen, so the apply loop must decide.
     let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
     let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     (!writes).then_some(steps)
 }
 
-/// Whether every step can be done.
+/// Checks that every step can be executed, and returns the error of the first step that cannot.
 pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
     let mut deleted = KeyUnion::default();
     for step in steps {
@@ -69,7 +70,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Put(put) => {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
-                // Most such requests were refused for naming a key twice, but for an open range end, as in etcd.
+                // Validation refuses most transactions that delete and put the same key. As in etcd, it misses
+                // deletions with an open range end, so that case is caught here.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -94,7 +96,7 @@ fn keeps_previous(put: &PutRequest) -> bool {
     put.ignore_value || put.ignore_lease
 }
 
-/// A put that keeps the value or the lease needs a key that exists.
+/// Checks that the key exists if the put keeps the previous value or lease.
 pub(crate) fn check_previous(state: &State, put: &PutRequest) -> Result<(), Error> {
     if keeps_previous(put) && visible(state.index.get(&put.key), state.revision).is_none() {
         return Err(Error::KeyNotFound);
@@ -102,7 +104,7 @@ pub(crate) fn check_previous(state: &State, put: &PutRequest) -> Result<(), Erro
     Ok(())
 }
 
-/// A put attaches to a lease that exists only.
+/// Checks that the lease of a put exists, if the put names a lease.
 pub(crate) fn check_lease(state: &State, put: &PutRequest) -> Result<(), Error> {
     if put.lease != 0 && state.leases.get(put.lease).is_none() {
         return Err(Error::LeaseNotFound);
@@ -110,24 +112,29 @@ pub(crate) fn check_lease(state: &State, put: &PutRequest) -> Result<(), Error> 
     Ok(())
 }
 
-/// What a range held before a write, as the field `tag` of its answer.
+/// Returns the key-values that a range holds before a write, to be encoded as field `tag` of the reply. Returns `None`
+/// if the range holds no keys.
 fn previous(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Option<Box<RangeItems>> {
     Some(RangeItems::newest(core, state, range, tag)).filter(|items| !items.is_empty()).map(Box::new)
 }
 
-/// Puts; everything was checked.
+/// Executes a put that has passed `check_lease` and `check_previous`.
 pub(crate) fn put(
     core: &Arc<Core>,
     change: &mut Change<'_>,
     request: &PutRequest,
     answer: bool,
 ) -> Result<PutAnswer, Failure> {
+    debug_assert!(check_lease(change.state, request).is_ok(), "a put's lease is checked before the put is executed");
+
     let shown = if request.prev_kv && answer {
         previous(core, change.state, &KeyRange::new(request.key.clone(), Bytes::new()), TAG_PREVIOUS_OF_PUT)
     } else {
         None
     };
-    let (mut value, mut lease) = (request.value.clone(), request.lease);
+
+    let mut value = request.value.clone();
+    let mut lease = request.lease;
     if keeps_previous(request)
         && let Some(kept) = visible(change.state.index.get(&request.key), change.state.revision)
     {
@@ -138,11 +145,12 @@ pub(crate) fn put(
             lease = kept.lease;
         }
     }
+
     change.put(&request.key, &value, lease)?;
     Ok(PutAnswer { revision: change.state.revision, previous: shown })
 }
 
-/// Deletes.
+/// Deletes the keys of a range.
 pub(crate) fn delete_range(
     core: &Arc<Core>,
     change: &mut Change<'_>,
@@ -156,28 +164,29 @@ pub(crate) fn delete_range(
     Ok(DeleteAnswer { revision: change.state.revision, deleted, previous: shown })
 }
 
-/// Whether the answer to a range needs the values themselves, and not only where they are.
+/// Returns whether executing a range reads the values themselves, and not only their locations.
 fn reads_values(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Value as i32 && !range.count_only
 }
 
-/// Whether steps read stored values behind the first change.
+/// Returns whether any step after the first write reads a stored value.
 fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
-    let behind = first_change.map_or(&[][..], |first| &steps[first + 1..]);
-    behind.iter().any(|step| match step {
+    let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);
+    later.iter().any(|step| match step {
         Step::Range(range) => answer && reads_values(range),
         Step::Put(put) => put.ignore_value,
         Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => false,
     })
 }
 
-/// Reads what steps behind the first change are going to read, so that a record that cannot be read is met while the state is still
-/// what it was.
+/// Reads the values that the steps will need, if any of them is needed after the first write. A broken record is then
+/// found while the state is still unchanged, so the command can be retried after the repair.
 pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], answer: bool) -> Result<(), Failure> {
     if !reads_late(steps, answer) {
         return Ok(());
     }
+
     for step in steps {
         match step {
             Step::Range(range) if reads_values(range) => drop(range_in(core, state, range, state.revision)?),
@@ -188,7 +197,8 @@ pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], an
     Ok(())
 }
 
-/// Does the steps.
+/// Executes steps that have passed `check`. Ranges are skipped if `answer` is false, because no caller waits for them
+/// at this member.
 pub(crate) fn execute(
     core: &Arc<Core>,
     change: &mut Change<'_>,
@@ -211,8 +221,9 @@ pub(crate) fn execute(
     })
 }
 
-/// The answer to the transaction that `steps` begin with, of what `each` says of every operation but nested transactions. Those have
-/// no header of their own, as in etcd.
+/// Builds the reply to the transaction whose step comes first in `steps`. Calls `each` for the reply to every
+/// operation, and recurses into nested transactions. Leaves the revision at 0, which nested transactions keep, as in
+/// etcd.
 pub(crate) fn answer_each<E>(
     steps: &mut slice::Iter<'_, Step<'_>>,
     each: &mut dyn FnMut(&Step<'_>) -> Result<OperationAnswer, E>,
@@ -220,6 +231,7 @@ pub(crate) fn answer_each<E>(
     let Some(&Step::Txn { succeeded, operations }) = steps.next() else {
         unreachable!("a transaction begins its steps")
     };
+
     let mut answers = Vec::with_capacity(operations);
     for _ in 0..operations {
         answers.push(match steps.as_slice().first() {

@@ -1,4 +1,4 @@
-//! The key-values of an answer. They stay on the disk until they are sent.
+//! The key-values of a reply, which stay on disk until they are sent.
 
 use crate::encode::{put_varint, varint_length};
 use crate::error::Error;
@@ -12,20 +12,29 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
-/// The key-values of an answer: positions, read when they are sent.
+/// The key-values of a reply. Most are held as record locations, and are read only when they are sent.
 #[derive(Clone)]
 pub struct RangeItems {
     pub(super) core: Arc<Core>,
-    /// Of the field that each of them is.
+    /// Protobuf tag of the response field that holds the items.
     tag: u8,
     parts: Vec<Part>,
     count: usize,
-    /// Items that were not taken yet.
+    /// Number of items that have not been read yet.
     left: usize,
     encoded_bytes: u64,
     held_bytes: usize,
-    /// The next item: part and place in it.
-    next: (usize, usize),
+    /// Position of the next item to read.
+    next: Cursor,
+}
+
+/// The position of an item in `RangeItems::parts`.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    /// Index of the part.
+    part: usize,
+    /// Index of the location in a `Part::Stored`, or byte offset in a `Part::Ready`.
+    place: usize,
 }
 
 impl fmt::Debug for RangeItems {
@@ -34,11 +43,12 @@ impl fmt::Debug for RangeItems {
     }
 }
 
-/// The files that an answer keeps open, for whoever watches over it from outside.
+/// Weak references to the segment files that a reply keeps open. The server uses them to detect a slow reply that holds
+/// on to disk space.
 pub struct KeptFiles(Vec<Weak<SegmentSet>>);
 
 impl KeptFiles {
-    /// Whether the answer alone keeps the space of files that the store has deleted.
+    /// Returns whether the reply keeps files open that the store has deleted, so that their disk space cannot be freed.
     pub fn are_needed_by_nobody_else(&self) -> bool {
         self.0.iter().filter_map(Weak::upgrade).any(|view| view.keeps_deleted_files())
     }
@@ -54,19 +64,29 @@ impl FromIterator<Self> for KeptFiles {
 
 #[derive(Clone)]
 enum Part {
-    /// Records to read from these segments; open files, so compaction does not disturb.
+    /// Locations of records in a set of segments. The set keeps its files open, so compaction cannot invalidate the
+    /// locations.
     Stored(Arc<SegmentSet>, Vec<Location>),
-    /// Encoded key-values, each after its length.
+    /// Encoded key-values, each prefixed with its length as a varint.
     Ready(Vec<u8>),
 }
 
 impl RangeItems {
     pub(super) fn empty(core: &Arc<Core>, tag: u8) -> Self {
         let core = core.clone();
-        Self { core, tag, parts: Vec::new(), count: 0, left: 0, encoded_bytes: 0, held_bytes: 0, next: (0, 0) }
+        Self {
+            core,
+            tag,
+            parts: Vec::new(),
+            count: 0,
+            left: 0,
+            encoded_bytes: 0,
+            held_bytes: 0,
+            next: Cursor::default(),
+        }
     }
 
-    /// What keys of a range hold at the newest revision, as the field `tag` of an answer.
+    /// Collects the key-values of a range at the newest revision, to be encoded as field `tag` of a response.
     pub(crate) fn newest(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Self {
         let mut items = Self::empty(core, tag);
         state.walk(range, state.revision, &mut |_, version| {
@@ -101,36 +121,36 @@ impl RangeItems {
         self.parts.push(Part::Ready(ready));
     }
 
+    /// Counts a new item whose encoded key-value has `length` bytes.
     fn note(&mut self, length: usize) {
         self.count += 1;
         self.left += 1;
         self.encoded_bytes += (1 + varint_length(length as u64) + length) as u64;
     }
 
-    /// How many.
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no items.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of the `kvs` fields of a RangeResponse when encoded (tags and lengths included): what all `next_encoded`
-    /// calls append together.
+    /// Returns the total number of bytes that all calls of `next_encoded` append, including tags and length prefixes.
     pub fn encoded_bytes(&self) -> u64 {
         self.encoded_bytes
     }
 
-    /// Memory that they take until they are sent, bytes.
+    /// Returns the bytes of memory that the items occupy until they are sent.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
     fn next_item(&mut self) -> Option<Result<Bytes, Error>> {
         loop {
-            let (part, place) = self.next;
+            let Cursor { part, place } = self.next;
             let mut step = 1;
             let found = match self.parts.get(part)? {
                 Part::Stored(set, locations) => locations.get(place).map(|&location| match set.read(location) {
@@ -145,22 +165,23 @@ impl RangeItems {
                     Some(Ok(Bytes::copy_from_slice(&rest[..length])))
                 }
             };
+
             match found {
                 Some(Ok(_)) => {
-                    self.next.1 += step;
+                    self.next.place += step;
                     self.left -= 1;
                     return found;
                 }
-                // It stays the next one: it may be repaired.
+                // Do not advance, so that the caller can retry after the record is repaired.
                 Some(Err(_)) => return found,
                 None => {}
             }
-            self.next = (part + 1, 0);
+            self.next = Cursor { part: part + 1, place: 0 };
         }
     }
 
-    /// Appends further `kvs` fields (field 2 of RangeResponse, encoded) to `out` until it holds `bytes_max` or the items
-    /// end; answers whether there are more.
+    /// Appends the next items to `out` as protobuf fields, until `out` holds at least `bytes_max` bytes or the items
+    /// end. Returns whether more items remain.
     pub fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
         while let Some(item) = self.next_item() {
             let item = item?;
@@ -174,7 +195,7 @@ impl RangeItems {
         Ok(self.left > 0)
     }
 
-    /// What is kept open for the items.
+    /// Returns the segment files that the items keep open.
     pub fn kept_files(&self) -> KeptFiles {
         let views = self.parts.iter().filter_map(|part| match part {
             Part::Stored(view, _) => Some(Arc::downgrade(view)),
@@ -183,12 +204,13 @@ impl RangeItems {
         KeptFiles(views.collect())
     }
 
-    /// Whether an item that could not be read may be read soon; then `next_encoded` goes on with it.
+    /// Returns whether a record that could not be read may be repaired soon. After the repair, `next_encoded` resumes
+    /// at that record.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }
 
-    /// All of them decoded (for transactions, JSON, small answers).
+    /// Reads and decodes all remaining items, for responses that are built in memory.
     pub fn decode(mut self) -> Result<Vec<KeyValue>, Error> {
         let mut decoded = Vec::with_capacity(self.count);
         while let Some(item) = self.next_item() {

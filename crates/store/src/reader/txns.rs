@@ -1,8 +1,9 @@
-//! Transactions that write nothing, as of one revision, in turns.
+//! Serves read-only transactions at a single revision, in short turns.
 //!
-//! A request of a few kilobytes can have every key of the store compared and read a thousand times. So whoever answers it goes on turn
-//! by turn, and does something else in between; the lock is free between them. The index keeps the versions of the revision;
-//! should compaction overtake it, the reading has to begin again.
+//! A request of a few kilobytes can compare and read every key of the store a thousand times. So the caller drives the
+//! transaction turn by turn, and can do other work between turns, while the lock is free. The result is consistent,
+//! because the index keeps the versions of the transaction's revision. If that revision is compacted meanwhile, the
+//! caller must restart the transaction.
 
 use super::{RangeReply, StoreReader};
 use crate::answer::{OperationAnswer, TxnAnswer};
@@ -13,53 +14,57 @@ use crate::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
 use quorate_proto::etcdserverpb::TxnRequest;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A transaction on its way to its answer.
+/// A read-only transaction in progress.
 pub struct TxnReading<'a> {
     revision: i64,
     choosing: Choosing<'a>,
-    /// What the comparisons chose, once all are judged.
+    /// The chosen steps; `None` until all comparisons are evaluated.
     steps: Option<Vec<Step<'a>>>,
-    /// How many of the steps were looked at.
+    /// Number of steps that have been started.
     passed: usize,
+    /// The replies to the ranges so far, in the order of the steps.
     found: Vec<RangeReply>,
     held_bytes: usize,
-    /// The work that was not reported yet.
+    /// The work done since the last call of `take_work`.
     work: u64,
 }
 
-/// What a turn came to.
+/// The result of one turn.
 pub enum Turn {
-    /// There is more to do.
+    /// The transaction needs another turn.
     GoesOn,
     /// The next range is long. The caller runs it, and passes the reply to [`TxnReading::found`].
     Needs(LongRange),
-    /// The answer.
+    /// The transaction is complete.
     Done(TxnAnswer),
-    /// Compaction forgot what is still to be read.
+    /// The transaction's revision was compacted, so the caller must restart the transaction.
     Overtaken,
 }
 
 impl StoreReader {
-    /// Begins to read a transaction without writes, as of what is applied.
+    /// Starts a read-only transaction at the newest applied revision.
     pub fn begin_txn<'a>(&self, request: &'a TxnRequest) -> TxnReading<'a> {
         TxnReading::new(request, self.revision())
     }
 
-    /// Whether a transaction that may write would have nothing to write, as of what is applied.
+    /// Returns whether a transaction's comparisons choose no writes in the applied state. Returns false while any alarm
+    /// is active.
     pub fn txn_only_reads(&self, request: &TxnRequest) -> bool {
         choose_ranges(&self.core.state.read(), request).is_some()
     }
 
-    /// Begins to read such a transaction; `None`: it would write, and has to be replicated.
+    /// Starts a transaction as a read if its comparisons choose no writes. Returns `None` if the transaction must go
+    /// through the log.
     pub fn begin_txn_unless_it_writes<'a>(&self, request: &'a TxnRequest) -> Option<TxnReading<'a>> {
         let state = self.core.state.read();
         let steps = choose_ranges(&state, request)?;
-        // What refuses it is told when it is applied.
+        // If a check fails, fall back to the log, so that the client gets the error from the apply loop.
         check(&state, &steps).ok()?;
         Some(TxnReading { steps: Some(steps), ..TxnReading::new(request, state.revision) })
     }
 
-    /// All turns of a transaction without writes, one after the other.
+    /// Runs a read-only transaction to its end on this thread. Restarts it a limited number of times if its revision is
+    /// compacted.
     pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnAnswer, Error> {
         for _ in 0..RESTARTS_MAX {
             let mut reading = self.begin_txn(request);
@@ -85,39 +90,43 @@ impl<'a> TxnReading<'a> {
         Self { revision, choosing, steps: None, passed: 0, found: Vec::new(), held_bytes: 0, work: 0 }
     }
 
-    /// Memory that the answer takes so far, until it is sent.
+    /// Returns the bytes of memory that the replies so far occupy until they are sent.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// The work of the turns since the last call.
+    /// Returns the work done since the last call, and resets it.
     pub fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
     }
 
-    /// Takes the reply to the next range.
+    /// Adds the reply to the transaction's next range.
     pub fn found(&mut self, reply: RangeReply) {
         self.held_bytes += size_of::<RangeReply>() + reply.items.held_bytes();
         self.found.push(reply);
     }
 
-    /// Goes on for a quarter of a millisecond, or for one short range.
+    /// Runs one turn. The turn ends after about a quarter of a millisecond of comparisons or ranges, but it never
+    /// interrupts a short range.
     pub fn turn(&mut self, reader: &StoreReader) -> Result<Turn, Error> {
+        // Evaluate the comparisons, which may take several turns.
         if self.steps.is_none() {
             let state = reader.core.state.read();
             if self.revision < state.compact_revision {
                 return Ok(Turn::Overtaken);
             }
+
             let mut work_left = TURN_WORK;
             let chosen = self.choosing.turn(&state, self.revision, &mut work_left);
             self.work += TURN_WORK - work_left;
-            let Some(steps) = chosen.map_err(|failure| told(&reader.core, failure))? else {
+            let Some(steps) = chosen.map_err(|failure| client_error(&reader.core, failure))? else {
                 return Ok(Turn::GoesOn);
             };
             check(&state, &steps)?;
             self.steps = Some(steps);
         }
 
+        // Run the ranges of the chosen branches.
         let turn_end = self.work + TURN_WORK;
         while let Some(&step) = self.steps.as_deref().unwrap_or_default().get(self.passed) {
             self.passed += 1;
@@ -136,6 +145,7 @@ impl<'a> TxnReading<'a> {
             }
         }
 
+        // All ranges are done. Arrange their replies in the shape of the nested transactions.
         let steps = self.steps.as_deref().unwrap_or_default();
         reader.core.counters.txns.fetch_add(1, Relaxed);
         let mut found = std::mem::take(&mut self.found).into_iter();
@@ -147,7 +157,8 @@ impl<'a> TxnReading<'a> {
     }
 }
 
-fn told(core: &Core, failure: Failure) -> Error {
+/// Converts a failure into the error for the client. A disk error also marks the store as corrupt.
+fn client_error(core: &Core, failure: Failure) -> Error {
     match failure {
         Failure::Outcome(error) => error,
         Failure::Disk(error) => core.broken(&error),

@@ -1,8 +1,8 @@
-//! Writes that keep a cluster going while its store has no room to grow: a renewal that replaces a value by one of about its size,
-//! a leader's key, the mark of a compaction.
+//! Recognizes upkeep: the small writes that a cluster's applications need even when the store is full.
 //!
-//! Owns which writes those are. The room that is kept for them is [`crate::quota`]'s. Whether a member lets one through is its own
-//! matter: in the log all writes are equal.
+//! Examples are a heartbeat that replaces a value with one of about the same size, the key of a leader election, and
+//! the marker that Kubernetes writes before a compaction. [`crate::quota`] reserves space for such writes. Each member
+//! decides for itself whether to propose a write; the apply loop treats all writes alike.
 
 use super::StoreReader;
 use crate::quota::{SHORTAGE, put_bytes};
@@ -11,16 +11,18 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp,
 use quorate_proto::quoratepb::command::Operation;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What a value may grow by and still count as one of the same size, bytes.
+/// The most bytes by which an upkeep write may grow an existing value.
 const GROWTH_BYTES_MAX: u64 = 256;
-/// A new key on a lease, which goes with it, counts up to this size with what it costs to keep, bytes.
+/// The largest cost in bytes (see `put_bytes`) of an upkeep write that creates a key with a lease. Such a key is
+/// deleted when its lease ends.
 const LEASED_BYTES_MAX: u64 = 1024;
-/// Any other new key: a mark, such as Kubernetes writes before it compacts.
+/// The largest cost in bytes of an upkeep write that creates a key without a lease, such as the marker that Kubernetes
+/// writes before a compaction.
 const MARK_BYTES_MAX: u64 = 320;
 
 impl StoreReader {
-    /// Whether an operation keeps the store about as large as it is. A key for which `may_read` says no counts as new, so that the
-    /// answer tells nothing about it.
+    /// Returns whether an operation is upkeep, which leaves the store at about its current size. A key for which
+    /// `may_read` returns false is treated as new, so that the result reveals nothing about that key.
     pub fn is_upkeep(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         match operation {
             Operation::Put(put) => self.is_upkeep_put(put, may_read),
@@ -49,13 +51,13 @@ impl StoreReader {
         request.success.iter().chain(&request.failure).all(is_upkeep)
     }
 
-    /// Whether a member is short of space, so that no member lets the store grow. One atomic load.
+    /// Returns whether any member is short of space, in which case members admit only upkeep. Takes no lock.
     pub fn is_short(&self) -> bool {
         self.core.counters.is_short.load(Relaxed)
     }
 }
 
-/// Alarms as clients see them, each once: they know one kind for want of space.
+/// Converts alarms to the form that clients see: `SHORTAGE` becomes NOSPACE, and duplicates are removed.
 pub fn shown(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<AlarmMember> {
     let mut shown: Vec<AlarmMember> = Vec::new();
     for mut alarm in alarms {
@@ -94,6 +96,7 @@ mod tests {
             commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), caller: None, allowance: None });
         let batch = CommandBatch { commands: commands.into() }.encode_to_vec();
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
+
         let reader = store.reader();
         let is_upkeep = |key, bytes, lease| reader.is_upkeep_put(&put(key, bytes, lease), &|_| true);
         assert!(!reader.is_upkeep_put(&put("lease/node-1", 600, 0), &|_| false), "the writer may not learn its size");
@@ -101,6 +104,7 @@ mod tests {
         assert!(!is_upkeep("lease/node-1", 2_000, 0) && !is_upkeep("lease/node-2", 600, 0));
         assert!(is_upkeep("election/7", 100, 7) && !is_upkeep("election/7", 1_000, 7));
         assert!(is_upkeep("compact_rev_key", 10, 0) && !is_upkeep("a new key", 100, 0));
+
         let operation = |put| RequestOp { request: Some(Request::RequestPut(put)) };
         let txn = |puts: Vec<PutRequest>| TxnRequest {
             success: puts.into_iter().map(operation).collect(),

@@ -1,5 +1,7 @@
-//! Which operations a transaction comes to: all comparisons are judged, and what they choose is laid out in one row, so that nobody
-//! behind has to look for a branch.
+//! Evaluates the comparisons of a transaction, including those of nested transactions.
+//!
+//! The operations of the chosen branches are flattened into one list of steps, in pre-order. Later stages go through
+//! this list and never have to choose a branch.
 
 use super::Failure;
 use crate::key_index::Version;
@@ -13,10 +15,11 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::slice;
 
-/// One of the operations that were chosen.
+/// One operation of a chosen branch.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// A transaction. So many of the steps behind it are its own operations, each with all that belongs to it.
+    /// A transaction. Its `operations` direct children follow it in the list, and each nested transaction is followed
+    /// by its own children.
     Txn {
         /// Whether all its comparisons held.
         succeeded: bool,
@@ -25,29 +28,39 @@ pub(crate) enum Step<'a> {
     Range(&'a RangeRequest),
     Put(&'a PutRequest),
     DeleteRange(&'a DeleteRangeRequest),
-    /// An operation without a kind.
+    /// An operation whose `request` field is not set.
     Nothing,
 }
 
-/// Comparisons on their way. They may look at every key of the store a hundred thousand times.
+/// A resumable evaluation of a transaction's comparisons. It can pause, because one request may visit every key of the
+/// store a hundred thousand times.
 pub(crate) struct Choosing<'a> {
-    /// The transaction whose comparisons are being judged.
-    judged: Option<&'a TxnRequest>,
-    /// How many of them hold.
+    /// The transaction whose comparisons are being evaluated.
+    comparing: Option<&'a TxnRequest>,
+    /// Number of that transaction's comparisons that have held so far.
     held: usize,
-    /// How far the one behind them has come: the next key to look at, and whether any was there before.
-    reached: Option<(Bytes, bool)>,
-    /// What is left of the branches that were taken, the innermost last.
+    /// Progress of the current comparison, if the previous turn ended in the middle of it.
+    paused: Option<Paused>,
+    /// Stack of the chosen branches with their remaining operations. The innermost branch is last.
     entered: Vec<slice::Iter<'a, RequestOp>>,
     steps: Vec<Step<'a>>,
 }
 
+/// The point at which a comparison over a range of keys resumes.
+struct Paused {
+    /// The next key to compare.
+    next_key: Bytes,
+    /// Whether the range has an existing key before `next_key`.
+    any_key_exists: bool,
+}
+
 impl<'a> Choosing<'a> {
     pub(crate) fn new(request: &'a TxnRequest) -> Self {
-        Self { judged: Some(request), held: 0, reached: None, entered: Vec::with_capacity(1), steps: Vec::new() }
+        Self { comparing: Some(request), held: 0, paused: None, entered: Vec::with_capacity(1), steps: Vec::new() }
     }
 
-    /// Compares as of a revision, for as long as there is `work_left`. The steps, the transaction itself first, once all are known.
+    /// Evaluates comparisons at `revision` until `work_left` is used up. Returns `None` if another turn is needed, and
+    /// otherwise all steps, starting with the step of the outermost transaction.
     pub(crate) fn turn(
         &mut self,
         state: &State,
@@ -55,7 +68,7 @@ impl<'a> Choosing<'a> {
         work_left: &mut u64,
     ) -> Result<Option<Vec<Step<'a>>>, Failure> {
         loop {
-            if let Some(request) = self.judged {
+            if let Some(request) = self.comparing {
                 let mut holds = true;
                 while holds && let Some(compare) = request.compare.get(self.held) {
                     match self.compare(state, compare, revision, work_left)? {
@@ -64,15 +77,18 @@ impl<'a> Choosing<'a> {
                     }
                     self.held += 1;
                 }
-                (self.judged, self.held) = (None, 0);
+
+                self.comparing = None;
+                self.held = 0;
                 let branch = if holds { &request.success } else { &request.failure };
                 self.steps.push(Step::Txn { succeeded: holds, operations: branch.len() });
                 self.entered.push(branch.iter());
             }
+
             let Some(branch) = self.entered.last_mut() else { return Ok(Some(std::mem::take(&mut self.steps))) };
             match branch.next().map(|operation| &operation.request) {
                 None => drop(self.entered.pop()),
-                Some(Some(Request::RequestTxn(nested))) => self.judged = Some(nested),
+                Some(Some(Request::RequestTxn(nested))) => self.comparing = Some(nested),
                 Some(Some(Request::RequestRange(range))) => self.steps.push(Step::Range(range)),
                 Some(Some(Request::RequestPut(put))) => self.steps.push(Step::Put(put)),
                 Some(Some(Request::RequestDeleteRange(delete))) => self.steps.push(Step::DeleteRange(delete)),
@@ -81,7 +97,7 @@ impl<'a> Choosing<'a> {
         }
     }
 
-    /// Whether a comparison holds; `None`: the work of this turn is done.
+    /// Returns whether a comparison holds for every key of its range, or `None` if `work_left` ran out first.
     fn compare(
         &mut self,
         state: &State,
@@ -91,14 +107,16 @@ impl<'a> Choosing<'a> {
     ) -> Result<Option<bool>, Failure> {
         let mut range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let mut any = false;
-        if let Some((next, was_any)) = self.reached.take() {
-            (range.start, any) = (next, was_any);
+        if let Some(paused) = self.paused.take() {
+            range.start = paused.next_key;
+            any = paused.any_key_exists;
         }
+
         let mut outcome = Ok(true);
         let reads_values = compare.target == CompareTarget::Value as i32;
         state.walk(&range, revision, &mut |key, version| {
             if *work_left == 0 {
-                self.reached = Some((Bytes::copy_from_slice(key), any));
+                self.paused = Some(Paused { next_key: Bytes::copy_from_slice(key), any_key_exists: any });
                 return ControlFlow::Break(());
             }
             let value_work = version.filter(|_| reads_values).map_or(0, read_work);
@@ -109,7 +127,8 @@ impl<'a> Choosing<'a> {
             }
             if matches!(outcome, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        if self.reached.is_some() {
+
+        if self.paused.is_some() {
             return Ok(None);
         }
         if any {
@@ -117,12 +136,13 @@ impl<'a> Choosing<'a> {
         }
 
         *work_left = work_left.saturating_sub(key_work(&compare.key));
-        // A missing key has no value to compare with, but version 0 and revision 0.
+        // No key exists in the range. A comparison of values then fails, and all other comparisons see the number 0.
         Ok(Some(!reads_values && holds(compare, None, &[])))
     }
 }
 
-/// Whether a comparison that reads no values fails at this version, and so visits no further keys.
+/// Returns whether a comparison fails at this version, and so visits no further keys. The comparison must not be one of
+/// values.
 pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
 }
@@ -135,6 +155,7 @@ fn compare_version(state: &State, compare: &Compare, version: Option<&Version>) 
     Ok(holds(compare, version, &stored))
 }
 
+/// Returns whether a comparison holds for one version of a key. `stored` is the version's value.
 fn holds(compare: &Compare, version: Option<&Version>, stored: &[u8]) -> bool {
     let number = |wanted: i64, got: fn(&Version) -> i64| version.map_or(0, got).cmp(&wanted);
     let union = compare.target_union.as_ref();
@@ -161,6 +182,7 @@ fn holds(compare: &Compare, version: Option<&Version>, stored: &[u8]) -> bool {
         }
         Err(_) => Ordering::Equal,
     };
+
     match CompareResult::try_from(compare.result) {
         Ok(CompareResult::Equal) => ordering.is_eq(),
         Ok(CompareResult::NotEqual) => ordering.is_ne(),
