@@ -1,47 +1,51 @@
-//! Where a member is reached: what the table of members says, and what the member itself says.
+//! The addresses of a peer, and the order in which to try them.
 //!
-//! Owns the order in which addresses are tried. The table of a member that was away may be older than the others' moves;
-//! whoever moved still reaches it, and says where it is, so that there is a way back. Invariant: the table's addresses are
-//! never forgotten for the sake of what somebody said, and what was said ends with the table's next word.
+//! Addresses come from the table of members and from the peer itself. A member that was down may have an outdated
+//! table, if its peers moved in the meantime. A peer that moved can still connect to that member and advertise its new
+//! addresses, which lets the member connect back.
+//!
+//! Advertised addresses never displace the table's addresses, and they are dropped when the peer's entry in the table
+//! changes.
 
-/// Addresses that a member may say it has, at the most.
-const TOLD_MAX: usize = 8;
+/// Maximum number of advertised addresses that are kept for a member.
+const ADVERTISED_MAX: usize = 8;
 
 /// The addresses of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses<A> {
     table: Vec<A>,
-    told: Vec<A>,
+    advertised: Vec<A>,
 }
 
 impl<A> Default for Addresses<A> {
     fn default() -> Self {
-        Self { table: Vec::new(), told: Vec::new() }
+        Self { table: Vec::new(), advertised: Vec::new() }
     }
 }
 
 impl<A: Clone + PartialEq> Addresses<A> {
-    /// Those of the table.
+    /// Starts with the addresses from the table of members.
     pub fn new(table: Vec<A>) -> Self {
-        Self { table, told: Vec::new() }
+        Self { table, advertised: Vec::new() }
     }
 
-    /// The table says so from now on.
+    /// Sets the addresses from the table of members. If they changed, the advertised addresses are dropped.
     pub fn set(&mut self, table: Vec<A>) {
         if table != self.table {
             *self = Self::new(table);
         }
     }
 
-    /// The member connected, and says that it is reached here.
-    pub fn hear(&mut self, told: impl IntoIterator<Item = A>) {
-        self.told = told.into_iter().take(TOLD_MAX).filter(|address| !self.table.contains(address)).collect();
+    /// Records the addresses that the member advertised when it connected.
+    pub fn hear(&mut self, advertised: impl IntoIterator<Item = A>) {
+        self.advertised =
+            advertised.into_iter().take(ADVERTISED_MAX).filter(|address| !self.table.contains(address)).collect();
     }
 
-    /// All of them, in the order in which they are tried; after `failures` in a row the next one comes first, since whoever
-    /// listens at the first may be somebody else by now.
+    /// Returns all addresses in the order in which to try them. `failures` counts consecutive failed attempts. Each
+    /// failure rotates the list by one, because a different process may have taken over the first address.
     pub fn in_order(&self, failures: usize) -> Vec<A> {
-        let mut all: Vec<A> = self.table.iter().chain(&self.told).cloned().collect();
+        let mut all: Vec<A> = self.table.iter().chain(&self.advertised).cloned().collect();
         if !all.is_empty() {
             let first = failures % all.len();
             all.rotate_left(first);

@@ -1,8 +1,9 @@
-//! `--force-new-cluster`: a cluster of one member's data, when the others are gone for good.
+//! `--force-new-cluster`: turns one member's data into a single-member cluster when the other members are permanently
+//! lost.
 //!
-//! Owns the entries that make it so. Writes nothing itself. Invariant: the whole log stays, also what this member did not know
-//! to be committed, for a quorum may have acknowledged it; and the changes stand in the log like any others, so that every
-//! later start finds the same members.
+//! This module builds the log entries that remove the other members, and the caller writes them. They are ordinary
+//! membership changes, so every later start finds the same members. The existing log is kept, including entries that
+//! this member did not know to be committed, because a quorum may have acknowledged them.
 
 use crate::api::{HardState, Persist};
 use crate::consensus::{MembersStep, change_context, change_entry};
@@ -17,15 +18,19 @@ use quorate_store::members::decode_change;
 use quorate_store::store::Position;
 use std::collections::BTreeSet;
 
-/// Makes the log end in changes that leave `id` as the only member; answers what is to be written before the node starts.
-/// `None`: it is alone already. An error says why it cannot be.
+/// Appends membership changes to the recovered log that leave `id` as the only member. Returns the write that must be
+/// durable before the node starts, or `None` if the member is alone already. Returns an error with the reason if this
+/// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
+    // The log is kept, with one exception: it is cut at an uncommitted entry that removes or replaces this member,
+    // because the member would not survive that entry.
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
-    // But for its own end, which it would not survive.
     recovered.entries.truncate(end.unwrap_or(usize::MAX));
     let last = recovered.start.index + recovered.entries.len() as u64;
-    // Whoever is or may have become a member: a change that has nothing to change is refused when it is applied.
+
+    // Collect every id that is or may have become a member. Extra ids do no harm, because the removal of a non-member
+    // is refused when it is applied.
     let mut others: BTreeSet<u64> = store.members.iter().map(|member| member.id).collect();
     let conf_state = &store.conf_state;
     let mut is_voter = conf_state.voters.contains(&id);
@@ -44,6 +49,7 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
             is_voter |= change.action() == Action::Promote;
         }
     }
+
     if is_removed || !others.remove(&id) || conf_state.voters.is_empty() {
         return Err("this member is no part of the cluster whose data it holds".to_owned());
     }
@@ -55,20 +61,24 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     if others.is_empty() && is_voter {
         return Ok(None);
     }
+
+    // Leave a joint configuration, promote this member if it is a learner, and remove all others.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // Leaving a joint configuration that was left already changes nothing.
+    // It does no harm to leave a joint configuration that has already ended.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));
     let entries: Vec<LogEntry> =
         changes.zip(last + 1..).map(|(change, index)| change_to(change, index, term)).collect();
+
+    // No quorum is left to commit the entries, so mark the whole log as committed.
     let hard_state = HardState { term, commit: last + entries.len() as u64, ..recovered.hard_state };
     recovered.hard_state = hard_state;
     recovered.entries.extend(entries.iter().cloned());
     Ok(Some(Persist { number: 0, hard_state: Some(hard_state), entries, snapshot: None }))
 }
 
-/// Whether an entry takes a member out of the cluster, or gives its place to another one.
+/// Returns whether the entry removes or replaces the member `id`.
 fn takes_out(entry: &LogEntry, id: u64) -> bool {
     change_of(entry).is_some_and(|change| match change.action() {
         Action::Remove => change.member.as_ref().is_some_and(|member| member.id == id),
@@ -81,8 +91,10 @@ fn change_of(entry: &LogEntry) -> Option<MemberChange> {
     decode_change(change_context(entry)?).1
 }
 
+/// Builds the log entry for an action on a member. With `None`, builds the entry that leaves a joint configuration.
 fn change_to(change: Option<(u64, Action)>, index: u64, term: u64) -> LogEntry {
     let Some((member, action)) = change else { return change_entry(index, term, None, Bytes::new()) };
+
     let change = MemberChange {
         member: Some(Member { id: member, ..Member::default() }),
         action: action as i32,
@@ -102,7 +114,8 @@ mod tests {
 
     const MEMBERS: [u64; 3] = [1, 2, 3];
 
-    /// Member 1 of three, which knows entries up to 3 to be committed and has applied 2, is made alone with this log.
+    /// Forces a new cluster on member 1 of three and returns the resulting log. The log starts with six entries, of
+    /// which three are committed and two are applied. `changes` lists actions on member 1 by log index.
     fn force(changes: &[(u64, Action)]) -> Result<Vec<LogEntry>, String> {
         let at = |index| match changes.iter().find(|(place, _)| *place == index) {
             Some((_, action)) => change_to(Some((1, *action)), index, 1),
@@ -118,6 +131,7 @@ mod tests {
             members: Membership::new(MEMBERS.map(|id| Member { id, ..Member::default() })),
             ..Position::default()
         };
+
         let persist = force_new_cluster(1, &mut recovered, &store)?.expect("it is not alone yet");
         assert_eq!(persist.hard_state, Some(recovered.hard_state));
         assert_eq!(recovered.hard_state.commit, recovered.entries.last().unwrap().index);
@@ -129,8 +143,8 @@ mod tests {
         [2, 3].map(|other| change_to(Some((other, Action::Remove)), from + other - 2, 2))
     }
 
-    /// A member learns one message late what is committed. Entries behind its commit index may be acknowledged, so a survivor
-    /// that goes on alone keeps its whole log.
+    /// A follower learns the commit index one message late. Entries after its commit index may have been acknowledged
+    /// to clients, so the surviving member keeps its whole log.
     #[test]
     fn what_others_may_have_acknowledged_stays() {
         let entries = force(&[]).unwrap();

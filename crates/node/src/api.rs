@@ -1,7 +1,8 @@
-//! What goes into a [`crate::Node`] and what comes out: the seam between consensus and the world.
+//! The inputs and effects of a [`crate::Node`].
 //!
-//! A node never waits. The world hands it an [`Input`] with the time, later collects its [`Effect`]s, carries them out,
-//! and tells the results as further inputs. `server` does so with threads, `sim` with turns.
+//! A node never blocks. Its driver passes in an [`Input`] with the current time, collects the resulting [`Effect`]s,
+//! carries them out, and reports the results as further inputs. The server drives a node with threads, and the
+//! simulator drives it turn by turn.
 
 use bytes::Bytes;
 use quorate_proto::quoratepb::{
@@ -13,37 +14,39 @@ use quorate_store::feature_level::FeatureLevel;
 use quorate_store::members::Membership;
 use quorate_store::outcome::LeaseChange;
 
-/// How a node is made. Every value that the members must agree on is marked so.
+/// The settings of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// This member; never 0.
+    /// The id of this member. It is never 0.
     pub id: u64,
-    /// Ticks (heartbeat intervals) without a word from the leader before an election, 2 at least.
+    /// The election timeout, in ticks (heartbeat intervals) without a message from the leader. It is at least 2.
     pub election_ticks: usize,
     /// Length of a tick, ms.
     pub tick_ms: u64,
-    /// Commands of one raft entry together at the most, bytes.
+    /// Maximum size of the commands in one log entry, bytes. A larger command gets an entry of its own.
     pub entry_bytes_max: usize,
-    /// Entries kept in memory for followers that lag, beyond those not applied yet, bytes. A follower that needs more
-    /// gets a snapshot.
+    /// Maximum size of the applied entries that stay in memory for lagging followers, bytes. A follower that needs
+    /// older entries gets a snapshot.
     pub log_bytes_max: usize,
-    /// Commands that wait for a leader, for their turn, or for the log to be applied, at the most; more are refused.
+    /// Maximum number of commands that wait to be proposed or forwarded. Further commands are refused.
     pub waiting_max: usize,
-    /// Tickets of linearizable reads that wait at the most, and as many of leases; more are refused.
+    /// Maximum number of waiting linearizable reads, and separately of waiting lease requests. Further ones are
+    /// refused.
     pub reads_max: usize,
     /// How long a command waits for a leader before it is refused, ms.
     pub waiting_ms_max: u64,
-    /// Seed of everything random (election jitter).
+    /// Seed for the random election jitter.
     pub seed: u64,
-    /// How often a leader lets the members compare digests of their state, ms; 0: never.
+    /// Interval at which the leader has the members compare digests of their state, ms. 0 turns the comparison off.
     pub digest_interval_ms: u64,
-    /// Whether a member asks for votes soon after its start unless it hears of a leader, instead of after an election
-    /// timeout.
+    /// Whether a member that starts and hears from no leader campaigns after a few ticks, instead of waiting for a full
+    /// election timeout.
     pub early_election: bool,
-    /// New at every start of the process, greater than before ([`crate::wal::Wal::begin_life`]): tells forwarded commands of
-    /// different lives apart.
+    /// A number that grows with every start of the process ([`crate::wal::Wal::begin_life`]). It distinguishes the
+    /// commands that this process forwards from those of earlier processes.
     pub incarnation: u64,
-    /// Random for each process. Unlike the incarnation, it also differs between processes that start from copies of one folder.
+    /// A random id of this process. Unlike the incarnation, it also differs between processes that start from copies of
+    /// the same folder.
     pub process: u64,
 }
 
@@ -52,7 +55,7 @@ pub struct NodeConfig {
 pub struct HardState {
     /// The newest term seen.
     pub term: u64,
-    /// Whom this member voted for in it; 0: nobody.
+    /// The candidate that this member voted for in that term, or 0 if it has not voted.
     pub vote: u64,
     /// The highest index known to be committed.
     pub commit: u64,
@@ -61,11 +64,11 @@ pub struct HardState {
 /// The position of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SnapshotPoint {
-    /// The last index that it holds.
+    /// Index of the last log entry that the snapshot contains.
     pub index: u64,
-    /// That entry's term.
+    /// Term of the entry at `index`.
     pub term: u64,
-    /// Voters and learners at it.
+    /// The voters and learners as of that entry.
     pub conf_state: ConfState,
 }
 
@@ -81,28 +84,29 @@ impl From<SnapshotPoint> for SnapshotMeta {
     }
 }
 
-/// What happened outside.
+/// An event that the driver reports to the node.
 #[derive(Debug)]
 pub enum Input {
     /// One heartbeat interval passed.
     Tick,
-    /// Callers here want these commands replicated. Each has an id of its own.
+    /// Local callers want these commands replicated. Each command has a unique id.
     Propose(Vec<Command>),
-    /// Nobody here waits for these commands any more, by their ids: those that stand in no log yet never will.
+    /// The callers of the commands with these ids have stopped waiting. The node drops the commands that it has not yet
+    /// proposed or forwarded, and does not retry the others.
     GivenUp(Vec<u64>),
-    /// A caller here wants to read what is newest; answered by [`Effect::ReadReady`] or [`Effect::ReadFailed`].
+    /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
         /// The caller's ticket.
         ticket: u64,
     },
-    /// Callers here renew leases or ask for their time; answered by [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`]. Below
-    /// [`FeatureLevel::V0_3`] a renewal must be proposed as a command instead.
+    /// Local callers renew leases or ask for their remaining time. The node answers with [`Effect::LeaseReplies`] or
+    /// [`Effect::LeasesRefused`]. Below [`FeatureLevel::V0_3`] a renewal must be proposed as a command instead.
     AskLeases(Vec<LeaseRequest>),
-    /// The time of day, about twice a second.
+    /// A reading of the wall clock. The driver reports one about twice a second.
     TimeOfDay {
         /// Nanoseconds since 1970.
         unix_ns: i64,
-        /// When that was, on the clock of the inputs.
+        /// When the wall clock was read, on the steady clock that times the inputs.
         at_ms: u64,
         /// The earliest deadline in the store's v2 tree.
         v2_deadline_ns: Option<i64>,
@@ -111,180 +115,185 @@ pub enum Input {
     V2Time(i64),
     /// The store has reached this feature level.
     FeatureLevel(FeatureLevel),
-    /// A member said something.
+    /// A message arrived from another member.
     Peer {
-        /// The sender, as its connection proved.
+        /// The sender, as identified by its connection.
         from: u64,
-        /// Its words.
+        /// The message.
         message: PeerMessage,
     },
-    /// The connection to a member broke. `refused`: connecting again was refused, so that its process is gone.
+    /// The connection to a member broke.
     PeerLost {
-        /// The member.
+        /// The member at the other end of the connection.
         peer: u64,
-        /// Whether nobody listens there any more.
+        /// Whether an attempt to reconnect was refused, which shows that the member's process is gone.
         refused: bool,
     },
-    /// A [`Persist`] is durable (they complete in order; this covers all up to it).
+    /// A [`Persist`] is durable. Writes complete in order, so all earlier writes are durable, too.
     Persisted {
-        /// Its number.
+        /// The sequence number of the write.
         number: u64,
     },
     /// The store applied everything up to `index`.
     Applied {
         /// The last applied index.
         index: u64,
-        /// What happened to leases on the way, in order.
+        /// The lease changes that the newly applied entries made, in order.
         leases: Vec<LeaseChange>,
     },
-    /// The store's checkpoint at `index` is durable: older log is no longer needed for start-up.
+    /// The store's checkpoint at `index` is durable, so a restart does not need the log up to that index.
     Checkpointed {
-        /// What it covers.
+        /// Index of the last log entry that the checkpoint contains.
         index: u64,
     },
-    /// The answer to [`Effect::BuildSnapshot`]: a snapshot that can be sent, or `None` when the store is not to be trusted.
+    /// The result of [`Effect::BuildSnapshot`]: a snapshot that can be sent, or `None` if the store cannot be trusted.
     SnapshotBuilt(Option<SnapshotPoint>),
-    /// The snapshot built at this index cannot be read: the next one who needs a snapshot gets another, which is made of the
-    /// files as they are then.
+    /// The snapshot that was built at this index cannot be read. The next follower that needs a snapshot gets a new
+    /// one, built from the files that the store has by then.
     SnapshotUnreadable {
-        /// What it covers.
+        /// Index of the last log entry that the snapshot contains.
         index: u64,
     },
-    /// Sending a snapshot came to its end.
+    /// The transfer of a snapshot to another member has ended.
     SnapshotSent {
-        /// To whom.
+        /// The receiver.
         to: u64,
-        /// Whether the receiver has all of it.
+        /// Whether the receiver got the whole snapshot.
         delivered: bool,
     },
-    /// A snapshot arrived whole, verified and durable, beside the store in use.
+    /// A complete snapshot has arrived. It is verified and durable, and is stored next to the store in use.
     SnapshotArrived {
-        /// The raft message that came with it.
+        /// The Raft message that came with the snapshot.
         message: RaftMessage,
     },
-    /// The store is that of the snapshot ([`Effect::InstallSnapshot`]), durably.
+    /// The snapshot has durably replaced the store, as [`Effect::InstallSnapshot`] requested.
     SnapshotInstalled {
-        /// Its position.
+        /// The position of the snapshot.
         point: SnapshotPoint,
-        /// The leases in it. With their renewals: an expiry that names another count is void.
+        /// The leases in the snapshot. Each has its `renewals` count, because an expiry that names a different count
+        /// has no effect.
         leases: Vec<LeaseRecord>,
-        /// The members in it.
+        /// The members in the snapshot.
         members: Membership,
     },
-    /// The store turned out wrong or unreadable and applies nothing more ([`crate::held`]): another one is needed.
+    /// The store is wrong or unreadable and must be replaced. If the cluster has other members, the store applies no
+    /// entries until then (see [`crate::apply`]).
     StoreBroken,
-    /// These records of the store are broken as of now, and wanted from other members; none: all are whole. Told again after
-    /// each [`Effect::RepairRecords`].
+    /// The current list of broken records, which the node should fetch from other members. An empty list means that all
+    /// records are intact. The driver reports the list again after each [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
-    /// Whether an alarm that the cluster raised over this member's data stands in what was applied. At start, too.
+    /// Reports whether the applied state has a CORRUPT alarm for this member. The driver also reports this at start-up.
     OwnAlarm {
-        /// Whether it does.
+        /// Whether the alarm is active.
         stands: bool,
     },
-    /// The store applied the beginning of a round of digests.
+    /// The store applied an entry that starts a comparison of digests.
     DigestAsked {
-        /// The entry with it.
+        /// Index of that entry.
         index: u64,
-        /// The store's digest there.
+        /// The store's digest at that index.
         digest: u64,
     },
-    /// Hand leadership to a member; 0: to whoever is best placed. Ignored by followers.
+    /// Asks the leader to transfer leadership. A follower ignores this input.
     TransferLeader {
-        /// The member.
+        /// The successor, or 0 to let the leader choose the best one.
         to: u64,
     },
 }
 
-/// What is to be done outside.
+/// An action that the node asks its driver to carry out.
 #[derive(Debug)]
 pub enum Effect {
-    /// Write and sync, then tell [`Input::Persisted`]. In order. A failure ends the process.
+    /// Write to the log and fsync, then report [`Input::Persisted`]. Writes must keep their order. A failure must end
+    /// the process.
     Persist(Persist),
-    /// Send to a member; may get lost.
+    /// Send a message to a member. The message may be lost.
     Send {
-        /// To whom.
+        /// The receiver.
         to: u64,
-        /// What.
+        /// The message.
         message: PeerMessage,
     },
-    /// Stream the built snapshot of the message's position together with the message; tell [`Input::SnapshotSent`].
+    /// Stream the snapshot that the message names, together with the message, then report [`Input::SnapshotSent`].
     SendSnapshot {
-        /// To whom.
+        /// The receiver.
         to: u64,
-        /// The raft message.
+        /// The Raft message, which has the position of the snapshot.
         message: RaftMessage,
     },
-    /// Committed entries, for the store, in order; then tell [`Input::Applied`].
+    /// Apply these committed entries to the store in order, then report [`Input::Applied`].
     Apply(Vec<CommittedEntry>),
-    /// Make a snapshot of the store as it is; tell [`Input::SnapshotBuilt`].
+    /// Build a snapshot of the store's current state, then report [`Input::SnapshotBuilt`].
     BuildSnapshot,
-    /// Replace the store by the arrived snapshot; tell [`Input::SnapshotInstalled`]. Entries that it holds already may be
-    /// handed out afterwards: the store passes them over.
+    /// Replace the store with the snapshot that arrived, then report [`Input::SnapshotInstalled`]. A later
+    /// [`Effect::Apply`] may have entries that the snapshot already contains; the store skips them.
     InstallSnapshot(SnapshotPoint),
-    /// Read records for another member, and send it [`quorate_proto::quoratepb::RecordsReply`]; it may get lost.
+    /// Read records for another member and send them in a [`quorate_proto::quoratepb::RecordsReply`]. The reply may be
+    /// lost.
     LendRecords {
-        /// Who wants them.
+        /// The member that requested the records.
         to: u64,
-        /// Which.
+        /// The requested records.
         request: RecordsRequest,
     },
-    /// Another member has these records: put them in the place of the broken ones.
+    /// Replace broken records with the copies that another member sent.
     RepairRecords {
-        /// Who sent them.
+        /// The member that sent the copies.
         from: u64,
-        /// What it has.
+        /// The copies.
         reply: RecordsReply,
     },
-    /// Nobody could give the records that are wanted: the store needs to be replaced as a whole.
+    /// No other member could supply the broken records, so the whole store must be replaced.
     RecordsLost,
-    /// Segments of the log that hold nothing beyond this index may be recycled.
+    /// Log segments that have no entry after this index may be recycled.
     TruncateLog {
-        /// The last index not needed.
+        /// Index of the last entry that may be dropped.
         up_to: u64,
     },
-    /// These callers may read the store as it is.
+    /// These linearizable reads are confirmed, and their callers may read the store's current state.
     ReadReady {
-        /// Their tickets.
+        /// The callers' tickets.
         tickets: Vec<u64>,
     },
-    /// These callers can't read what is newest.
+    /// These linearizable reads could not be confirmed.
     ReadFailed {
-        /// Their tickets.
+        /// The callers' tickets.
         tickets: Vec<u64>,
-        /// Why.
+        /// Why the reads failed.
         reason: Refusal,
     },
     /// The answers to [`Input::AskLeases`].
     LeaseReplies(Vec<LeaseReply>),
-    /// These callers get no answer about their leases. A renewal may have taken effect all the same.
+    /// These lease requests failed. A renewal among them may still have taken effect.
     LeasesRefused {
-        /// Their tickets.
+        /// The callers' tickets.
         tickets: Vec<u64>,
-        /// Why.
+        /// Why the requests failed.
         reason: Refusal,
     },
-    /// These commands were certainly not proposed, here or anywhere.
+    /// These commands were refused. It is certain that no member has proposed them.
     Refused {
-        /// Their ids.
+        /// The ids of the commands.
         ids: Vec<u64>,
-        /// Why.
+        /// Why the commands were refused.
         reason: Refusal,
     },
-    /// This member acknowledged more of the log than it has: its files were lost, or replaced by older ones. It must not go on, since
-    /// its vote and its acknowledgements would count for what it does not hold.
+    /// This member has acknowledged entries that its log lacks: its files were lost or replaced by older ones. The
+    /// member must stop, because its vote and its acknowledgements would count for entries that it does not have.
     LogTooShort {
-        /// How far the leader knows it to have the log, at least.
+        /// The member has acknowledged the log at least up to this index, according to the leader.
         acknowledged: u64,
-        /// How far it has it.
+        /// Index of the last entry in the member's log.
         last_index: u64,
     },
-    /// This member has a committed entry that its leader does not have: the log is that of another history, as after a restore of
-    /// one member only. It must not go on: it can take nothing from the leader, and nobody may rely on it.
+    /// This member has a committed entry that its leader lacks. The two logs belong to different histories, for example
+    /// because only one member was restored. The member must stop: it cannot accept the leader's entries, and neither
+    /// clients nor peers may rely on it.
     LogDiffers {
         /// The first entry that is known to differ.
         index: u64,
     },
-    /// The store turned out wrong ([`Input::StoreBroken`]), and no other member has the data that it should hold.
+    /// The store is broken ([`Input::StoreBroken`]), and no other member has the data to replace it.
     NobodyToRepair,
     /// The node's view of the cluster changed.
     Status(NodeStatus),
@@ -293,79 +302,82 @@ pub enum Effect {
 /// Why a request cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Nobody leads, for too long.
+    /// The cluster had no leader for too long.
     NoLeader,
-    /// Too much waits already.
+    /// Too many requests are waiting.
     TooManyRequests,
-    /// Leadership was lost on the way.
+    /// The leader changed, or did not answer, while the request was in progress.
     LeaderChanged,
     /// The member is stopping.
     Stopped,
     /// The learner that is to be promoted lacks too much of the log.
     LearnerNotReady,
-    /// The learner that is to be promoted is no member.
+    /// The learner that is to be promoted is not a member.
     MemberNotFound,
 }
 
-/// One write to the log: the disk makes all of it durable with one sync, or none of it counts.
+/// One atomic write to the log. A single fsync makes it durable, and a partial write does not count.
 #[derive(Clone, Debug, Default)]
 pub struct Persist {
-    /// Counts up by one.
+    /// Sequence number of the write. It grows by one with each write.
     pub number: u64,
-    /// The new hard state, when it changed.
+    /// The new hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// Entries; the first one's index cuts off whatever the log holds from there on.
+    /// The entries to append. They replace all existing entries from the index of the first one on.
     pub entries: Vec<LogEntry>,
-    /// The log begins anew behind this position (the store holds the snapshot already).
+    /// If set, the log is discarded and restarts after this position. The store has already installed the snapshot.
     pub snapshot: Option<SnapshotPoint>,
 }
 
-/// A committed entry, decoded as far as raft's own part goes.
+/// A committed entry. Only Raft's part is decoded; the commands are still encoded.
 #[derive(Clone, Debug)]
 pub struct CommittedEntry {
-    /// Its index.
+    /// The index of the entry.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry.
     pub term: u64,
-    /// What it says.
+    /// The content of the entry.
     pub payload: Payload,
 }
 
 /// The kinds of entries.
 #[derive(Clone, Debug)]
 pub enum Payload {
-    /// A new leader's empty entry.
+    /// An empty entry, such as the first entry of a new leader.
     Empty,
     /// An encoded `CommandBatch`.
     Commands(Bytes),
-    /// A change of members.
+    /// A membership change.
     Members {
-        /// The configuration from here on, or why the change was refused: the same on every member.
+        /// The configuration after this entry, or the reason why the change was refused. Every member reaches the same
+        /// verdict.
         verdict: Result<ConfState, Error>,
-        /// The encoded `Command` that asked for it; empty when raft changed by itself.
+        /// The encoded `Command` that requested the change. It is empty for the entry that leaves a joint
+        /// configuration.
         change: Bytes,
     },
 }
 
-/// What a node knows of the cluster.
+/// A node's view of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeStatus {
-    /// This member.
+    /// The id of this member.
     pub id: u64,
     /// The current term.
     pub term: u64,
-    /// Who leads; 0: nobody known.
+    /// The id of the leader, or 0 if no leader is known.
     pub leader: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
-    /// Whether nobody can know of anything newer than what this member has applied: reads need no round.
+    /// Whether this member is alone and has applied everything that any client may have seen. Linearizable reads then
+    /// need no read-index round.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,
     /// The last index in the log.
     pub last_index: u64,
-    /// Votes or leaders changed this often since start.
+    /// How often this member has seen a different leader since it started.
     pub leader_changes: u64,
 }

@@ -1,9 +1,11 @@
-//! The time of leases. The store knows which leases exist; when they end is kept in memory, and needs no disk.
+//! Lease deadlines. The store records which leases exist. Their deadlines are kept in memory, so a renewal needs no
+//! disk write.
 //!
-//! This is primary-backup replication with a recovery step, as in Viewstamped Replication. The leader renews a lease, sends the new
-//! deadline to the followers, and replies when a quorum has it. A new leader collects the deadlines of a quorum and takes the latest
-//! of each, before it renews or ends a lease. Two quorums share a member, so no acknowledged renewal is forgotten. Deadlines travel
-//! as durations: time on the way makes them later, never earlier.
+//! This is primary-backup replication with a recovery step, as in Viewstamped Replication. The leader renews a lease,
+//! sends the new deadline to the followers, and replies when a quorum has it. Before a new leader renews or expires any
+//! lease, it collects the deadlines of a quorum and takes the latest one for each lease. Any two quorums share a
+//! member, so no acknowledged renewal is lost. Deadlines are sent as durations, so a network delay can make them later,
+//! but never earlier.
 
 mod clocks;
 mod copy;
@@ -17,5 +19,6 @@ pub(crate) use copy::LeaseCopy;
 pub(crate) use leader::{Asker, LeaseLeader};
 pub(crate) use requests::LeaseCallers;
 
-/// Deadlines, requests or replies in one message at the most: about 250 KB, so that heartbeats do not wait long behind it.
+/// Maximum number of deadlines, requests or replies in one message. That is about 250 KB, so the message does not delay
+/// heartbeats for long.
 pub(crate) const ITEMS_PER_MESSAGE_MAX: usize = if cfg!(test) { 4 } else { 12_000 };

@@ -1,7 +1,7 @@
-//! Consensus: one member's side of it. Inputs in, effects out.
+//! One member's part in consensus, as a state machine that takes inputs and returns effects.
 //!
-//! Knows nothing of sockets, tokio, threads or clocks. The `raft` crate is used behind `consensus` only, so that it can
-//! be changed.
+//! This crate uses no sockets, tokio, threads or clocks. Only the `consensus` module uses the `raft` crate, so that the
+//! library can be replaced.
 
 pub mod addresses;
 mod alone;

@@ -1,9 +1,11 @@
-//! One member of the cluster: takes inputs, asks raft, and says what is to be done.
+//! The node: one member's state machine around Raft.
 //!
-//! Owns the order in which things may happen: what waits for which write, for which applied index, for whose answer.
-//! Owns no thread, socket, file or clock. Invariants: effects come out in the order in which they must take effect;
-//! nothing is written behind a snapshot before the store has become that snapshot; a caller is told that its command was
-//! refused only when it was proposed nowhere.
+//! The node takes inputs, passes them to Raft, and returns effects. Its main job is ordering: it decides which action
+//! must wait for a durable write, for an applied index, or for a peer's reply. It has no thread, socket, file or clock
+//! of its own.
+//!
+//! Effects are returned in the order in which they must be carried out. No entry after a snapshot is written to the log
+//! before the store has installed that snapshot. A command is reported as refused only if no member has proposed it.
 
 mod commands;
 mod failover;
@@ -16,12 +18,12 @@ mod rounds;
 mod v2_clock;
 mod writes;
 
-use crate::api::{CommittedEntry, Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint};
+use crate::api::{Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint};
 use crate::consensus::{Consensus, ConsensusStart, Joint, LogFault, MessageClass, classify};
-use crate::proposals::{Proposals, expiry_reason};
+use crate::proposals::{Expired, Proposals, expiry_reason};
 use crate::reads::Reads;
 use crate::wal::Recovered;
-use failover::Failover;
+use failover::{Failover, PreVoteRequest};
 use handover::Handover;
 use integrity::{Integrity, is_repair};
 use leases::Leases;
@@ -34,9 +36,9 @@ use quorate_store::store::Position;
 use record_repair::RecordRepair;
 use std::collections::{BTreeMap, VecDeque};
 use v2_clock::{Reading, V2Clock};
-use writes::{Write, log_of_store};
+use writes::{HeldEntries, StartLog, Write, log_of_store};
 
-/// One member.
+/// The consensus state machine of one member.
 pub struct Node {
     config: NodeConfig,
     consensus: Consensus,
@@ -44,46 +46,52 @@ pub struct Node {
     reads: Reads,
     leases: Leases,
     v2_clock: V2Clock,
-    /// As the store has applied it.
+    /// The feature level that the store has applied.
     feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
     /// The time of the newest input.
     now_ms: u64,
-    /// The term at start: who reached this member in it may have reached its predecessor.
+    /// The term in which this process started. A message from that term or an earlier one may also have reached the
+    /// previous process.
     start_term: u64,
     role: Role,
     last_leader: u64,
     leader_changes: u64,
-    status_told: Option<NodeStatus>,
-    /// What the store has applied.
+    /// The status in the latest [`Effect::Status`].
+    status_reported: Option<NodeStatus>,
+    /// Index of the last entry that the store has applied.
     applied: u64,
+    /// Log writes that are not durable yet, oldest first.
     writes: VecDeque<Write>,
     /// Memory that the entries in `writes` take, bytes.
     writes_bytes: usize,
+    /// The number of the newest write.
     write_number: u64,
     /// The number of the newest durable write.
     write_persisted: u64,
-    /// A hard state that goes with the next write.
+    /// A changed hard state that the next write must include.
     hard_state_unwritten: Option<HardState>,
     /// The commit index at the last tick.
     commit_at_tick: u64,
     /// The newest hard state.
     hard_state: HardState,
-    /// Committed entries that wait for a write to be durable, and its number: see [`Self::hand_out`].
-    applies_held: VecDeque<(u64, Vec<CommittedEntry>)>,
-    /// The snapshot that the store is becoming.
+    /// Committed entries that must not be applied until a write is durable; see [`Self::hand_out`].
+    applies_held: VecDeque<HeldEntries>,
+    /// The Raft snapshot that the store is installing.
     installing: Option<SnapshotPoint>,
-    /// Indexes of this leader's batches that are not durable here.
+    /// Indexes of the batches that this leader has appended and that are not yet durable on its own disk.
     batches_unpersisted: VecDeque<u64>,
-    /// Index of this leader's newest batch, and when it began.
-    newest_batch: (u64, u64),
-    /// Since this commit index nobody but this member is told what is committed.
+    /// The newest batch that this leader has appended.
+    newest_batch: Batch,
+    /// The commit index at which this leader became the only member, or `None` if it is not alone. No other member
+    /// learns of later commits.
     alone_since: Option<u64>,
-    /// The newest term that is durable here.
+    /// The newest term that is durable on this member's disk.
     durable_term: u64,
+    /// Counter of the latest read-index request.
     context_counter: u64,
-    /// Questions for the read index that came before this leader's term had a committed entry, by sender.
+    /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
     reads_held: BTreeMap<u64, RaftMessage>,
     failover: Failover,
     snapshots: Snapshots,
@@ -91,11 +99,13 @@ pub struct Node {
     handover: Handover,
     integrity: Integrity,
     record_repair: RecordRepair,
+    /// Index of the store's newest durable checkpoint.
     checkpointed: u64,
+    /// The index in the latest [`Effect::TruncateLog`].
     truncated: u64,
 }
 
-/// What is seen of raft from outside; a change of it has consequences.
+/// Raft's role, leader and term, as the node last observed them. [`Node::observe_role`] reacts to changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Role {
     leads: bool,
@@ -103,24 +113,40 @@ struct Role {
     term: u64,
 }
 
-/// A follower that was sent a snapshot and has not caught up.
-struct Pin {
-    /// It needs what is behind this index.
+/// A batch of commands that this member appended as the leader.
+#[derive(Clone, Copy, Default)]
+struct Batch {
     index: u64,
-    /// When it was heard of last, in ticks.
+    proposed_ms: u64,
+}
+
+/// A snapshot that is ready to be sent.
+#[derive(Clone, Copy)]
+struct BuiltSnapshot {
+    /// Index of the last log entry that the snapshot contains.
+    index: u64,
+    /// The tick at which the snapshot became ready.
+    tick: u64,
+}
+
+/// Keeps log entries in memory for a follower that was sent a snapshot and has not caught up.
+struct Pin {
+    /// The follower needs the entries after this index.
+    index: u64,
+    /// The last tick at which the follower was active.
     heard: u64,
 }
 
-/// Snapshots for followers.
+/// The state of the snapshots that are built for followers.
 #[derive(Default)]
 struct Snapshots {
     building: bool,
-    /// Receivers: the log in memory should reach back to what they need next.
+    /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
     pins: BTreeMap<u64, Pin>,
     /// The commit index at the last tick.
     committed: u64,
-    /// Index of the newest one, and when it came.
-    built: Option<(u64, u64)>,
+    /// The newest snapshot that was built.
+    built: Option<BuiltSnapshot>,
 }
 
 impl Node {
@@ -128,28 +154,33 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// When the log begins behind what the store has applied ([`Recovered::check`] tells): entries are missing for good.
+    /// Panics if entries are missing between the store's applied index and the start of the log. [`Recovered::check`]
+    /// detects this case.
     pub fn new(config: NodeConfig, recovered: Recovered, store: Position, now_ms: u64) -> Self {
+        // After a crash the store may be ahead of the log, so bring the log and the hard state in line with it.
         let mut hard_state = recovered.hard_state;
-        let (start, entries, replaced) = log_of_store(recovered, &store);
+        let StartLog { start_index, start_term, entries, is_replaced } = log_of_store(recovered, &store);
         if hard_state.term < store.applied_term {
             hard_state = HardState { term: store.applied_term, vote: 0, ..hard_state };
         }
-        hard_state.commit = hard_state.commit.max(store.applied_index).min(start.0 + entries.len() as u64);
+        hard_state.commit = hard_state.commit.max(store.applied_index).min(start_index + entries.len() as u64);
+
+        // If the recovered log was discarded, the first write records where the new log starts.
         let mut writes = VecDeque::new();
-        if replaced {
-            let point = SnapshotPoint { index: start.0, term: start.1, conf_state: store.conf_state.clone() };
+        if is_replaced {
+            let point = SnapshotPoint { index: start_index, term: start_term, conf_state: store.conf_state.clone() };
             let persist =
                 Persist { number: 1, hard_state: Some(hard_state), entries: Vec::new(), snapshot: Some(point) };
             writes.push_back(Write::new(0, hard_state.term, persist, Vec::new()));
         }
+
         let consensus = Consensus::new(ConsensusStart {
             id: config.id,
             election_ticks: config.election_ticks,
             seed: config.seed,
             hard_state,
             conf_state: store.conf_state,
-            start,
+            start: (start_index, start_term),
             entries,
             applied: store.applied_index,
             members: store.members,
@@ -168,7 +199,7 @@ impl Node {
             role: Role::default(),
             last_leader: 0,
             leader_changes: 0,
-            status_told: None,
+            status_reported: None,
             applied: store.applied_index,
             write_number: writes.len() as u64,
             writes,
@@ -180,7 +211,7 @@ impl Node {
             applies_held: VecDeque::new(),
             installing: None,
             batches_unpersisted: VecDeque::new(),
-            newest_batch: (0, 0),
+            newest_batch: Batch::default(),
             alone_since: None,
             durable_term: hard_state.term,
             context_counter: 0,
@@ -195,19 +226,21 @@ impl Node {
             truncated: 0,
             config,
         };
+
         node.consensus.trim(node.config.log_bytes_max, u64::MAX);
         node.release_writes();
         node.begin_early_election();
         node
     }
 
-    /// Takes an input. `now_ms` never goes back.
+    /// Handles one input. `now_ms` must never decrease.
     pub fn handle(&mut self, now_ms: u64, input: Input) {
         self.now_ms = now_ms;
         let hears_leader = matches!(&input, Input::Peer { from, .. } if *from == self.role.leader);
         if (self.role.leads || hears_leader) && self.are_leases_served() {
             self.note_leader(now_ms);
         }
+
         match input {
             Input::Tick => self.tick(now_ms),
             Input::Propose(commands) => {
@@ -243,7 +276,7 @@ impl Node {
             Input::SnapshotBuilt(None) => self.snapshots.building = false,
             Input::SnapshotBuilt(Some(point)) => {
                 self.snapshots.building = false;
-                self.snapshots.built = Some((point.index, self.ticks));
+                self.snapshots.built = Some(BuiltSnapshot { index: point.index, tick: self.ticks });
                 self.send_repairs(&point);
                 self.consensus.offer_snapshot(point);
             }
@@ -285,10 +318,11 @@ impl Node {
             }
             Input::TransferLeader { to } => self.transfer_leader(to),
         }
+
         self.observe_role();
     }
 
-    /// An election timeout, ms.
+    /// Returns the election timeout, ms.
     fn election_ms(&self) -> u64 {
         self.config.tick_ms.saturating_mul(self.config.election_ticks as u64)
     }
@@ -306,21 +340,23 @@ impl Node {
         }
     }
 
-    /// Whether this member leads and its store has applied everything of earlier terms.
+    /// Returns whether this member leads and has an intact store that has applied all entries of earlier terms.
     fn is_store_current(&self) -> bool {
         self.role.leads && self.consensus.applied_in_term() && !self.is_store_broken()
     }
 
-    /// Why a read or a request about a lease has found no answer in time.
+    /// Returns the reason to report for a read or a lease request that timed out.
     fn timeout_reason(&self) -> Refusal {
         if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
     }
 
-    /// What is to be done after the inputs so far, in order.
+    /// Returns the effects of all inputs since the previous call, in the order in which they must be carried out.
     pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
         if self.consensus.is_sole_voter() && !self.consensus.is_leader() {
             self.consensus.campaign();
         }
+
+        // Pass waiting work to Raft and process its output, until Raft has no more output.
         loop {
             self.observe_role();
             self.release_reads_held();
@@ -333,28 +369,32 @@ impl Node {
             self.carry_out(round);
             self.observe_others();
         }
+
         let tickets = self.reads.take_ready(self.applied);
         if !tickets.is_empty() {
             self.effects.push(Effect::ReadReady { tickets });
         }
+
         let wants_snapshot = self.consensus.take_snapshot_wanted() && !self.is_store_broken();
         if (wants_snapshot || self.wants_repair_built()) && !self.snapshots.building {
             self.snapshots.building = true;
             self.effects.push(Effect::BuildSnapshot);
         }
+
         let status = self.status();
-        if self.status_told.is_none_or(|told| !same_view(&told, &status)) {
-            // Reads must go by the new view before another member hears of anything newer.
-            let was_newest = self.status_told.is_some_and(|told| told.is_newest);
+        if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
+            // While `is_newest` is set, reads skip the read index. They must see the new status before any message
+            // reaches another member, so the status goes first in that case.
+            let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
-            self.status_told = Some(status);
+            self.status_reported = Some(status);
             self.effects.insert(place, Effect::Status(status));
         }
         std::mem::take(&mut self.effects)
     }
 
-    /// Whether an [`Input::Applied`] would lead to effects at once. While it would not, the shell may hand it over with
-    /// whatever comes next.
+    /// Returns whether an [`Input::Applied`] would cause effects at once. If not, the driver may delay that input and
+    /// deliver it together with the next one.
     pub fn awaits_applied(&self) -> bool {
         self.reads.awaits_applied()
             || self.proposals.awaits_applied()
@@ -363,8 +403,9 @@ impl Node {
             || (self.role.leads && !self.consensus.applied_in_term())
     }
 
-    /// Notes since when this member is alone. Others, learners too, may have been told of all that was committed before, and may
-    /// have answered their clients, while the store here has applied less.
+    /// Records the commit index at which this member became the only member. Former members, including learners, may
+    /// have answered clients from entries up to that index. So reads may skip the read index only after the local store
+    /// has applied those entries.
     fn observe_others(&mut self) {
         let leads_alone = self.consensus.is_leader() && self.consensus.is_sole_voter();
         let has_others = || self.consensus.members().iter().any(|member| member.id != self.config.id);
@@ -375,7 +416,7 @@ impl Node {
         }
     }
 
-    /// What this member knows of the cluster.
+    /// Returns this member's view of the cluster.
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
             id: self.config.id,
@@ -394,9 +435,11 @@ impl Node {
         self.ticks += 1;
         self.tick_consensus();
         self.observe_role();
+
+        // Resume forwarding, and time out the commands and reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
-        let (ids, rejections) = self.proposals.expire(now_ms, &self.config, leader);
+        let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
         self.refuse(ids, expiry_reason(leader));
         self.reject(rejections);
         if let Some(before_ms) = now_ms.checked_sub(self.config.waiting_ms_max) {
@@ -405,35 +448,38 @@ impl Node {
                 self.effects.push(Effect::ReadFailed { tickets, reason: self.timeout_reason() });
             }
         }
+
         self.campaign_after_loss();
         self.tick_leases(now_ms);
         self.promote_caught_up(now_ms);
         self.hand_over_when_replaced();
         self.hand_over_when_stalled();
-        self.tend_integrity(now_ms);
+        self.tick_integrity(now_ms);
         self.ask_for_records();
         self.unpin_snapshots();
         self.truncate_log();
         self.write_commit();
     }
 
-    /// Acts on what changed in raft since the last look.
+    /// Reacts to a change of Raft's role, leader or term since the previous call.
     fn observe_role(&mut self) {
         let role =
             Role { leads: self.consensus.is_leader(), leader: self.consensus.leader(), term: self.consensus.term() };
         if role == self.role {
             return;
         }
+
         let before = std::mem::replace(&mut self.role, role);
         if before.leads && !role.leads {
             let rejections = self.proposals.stop_leading(role.leader);
             self.reject(rejections);
             self.batches_unpersisted.clear();
-            self.newest_batch = (0, 0);
+            self.newest_batch = Batch::default();
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // No quorum heard it for so long.
+                // The leader stepped down because it heard from no quorum for an election timeout. Clients could not
+                // renew leases during that time.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -443,6 +489,7 @@ impl Node {
         if role.leads && !before.leads {
             self.changes = Changes::default();
         }
+
         self.change_lease_role();
         self.v2_clock.change_role();
         self.handover.change_role();
@@ -456,10 +503,12 @@ impl Node {
         }
     }
 
+    /// Dispatches a message from a peer. Messages from removed members are ignored.
     fn hear(&mut self, now_ms: u64, from: u64, message: PeerMessage) {
         if self.consensus.members().is_removed(from) {
             return;
         }
+
         self.failover.gone.remove(&from);
         match message.kind {
             Some(Kind::Raft(message)) => self.hear_raft(from, message),
@@ -471,40 +520,43 @@ impl Node {
             Some(Kind::RepairRequest(request)) => self.hear_repair_request(from, request),
             Some(Kind::RecordsRequest(request)) => self.hear_records_request(from, request),
             Some(Kind::RecordsReply(reply)) => self.hear_records(from, reply),
-            Some(Kind::LogDiffers(told)) => self.hear_log_differs(from, told),
+            Some(Kind::LogDiffers(differs)) => self.hear_log_differs(from, differs),
             Some(Kind::LeaseRequests(requests)) => self.hear_lease_requests(from, requests),
             Some(Kind::LeaseReplies(replies)) => self.hear_lease_replies(replies),
             Some(Kind::LeaseUpdate(update)) => self.hear_lease_update(now_ms, from, update),
             Some(Kind::LeaseUpdateAck(ack)) => self.hear_lease_ack(from, ack),
             Some(Kind::DeadlinesRequest(request)) => self.hear_deadlines_request(now_ms, from, request),
             Some(Kind::DeadlinesReply(reply)) => self.hear_deadlines(now_ms, from, reply),
-            // A probe is the transport's own matter.
+            // The transport handles probes itself.
             Some(Kind::Probe(_)) | None => {}
         }
     }
 
     fn hear_raft(&mut self, from: u64, message: RaftMessage) {
         match classify(&message) {
-            // Comes with the snapshot itself, as an input of its own.
+            // A snapshot message counts only when it comes with its data, as `Input::SnapshotArrived`.
             MessageClass::Snapshot => return,
+            // Raft drops a read-index request until the leader has committed an entry in its term, so hold it.
             MessageClass::ReadIndex if self.consensus.is_leader() && !self.consensus.committed_in_term() => {
                 if message.from == from && self.consensus.matched(from).is_some() {
                     self.reads_held.insert(from, message);
                 }
                 return;
             }
+            // Raft ignores a pre-vote request while it trusts its leader. Keep a copy in case the leader is gone.
             MessageClass::PreVote if self.consensus.leader() != 0 && self.consensus.leader() != from => {
-                self.failover.pre_vote = Some((self.ticks, from, message.clone()));
+                self.failover.pre_vote = Some(PreVoteRequest { tick: self.ticks, from, message: message.clone() });
             }
-            // The leader sends it again.
+            // Back-pressure: drop the entries, and the leader sends them again later.
             MessageClass::Append if self.is_overloaded() => return,
-            // It could not serve as the leader.
+            // A stalled member could not serve as the leader, so it declines a leadership transfer.
             MessageClass::TimeoutNow if self.report().stalled => return,
             MessageClass::HeartbeatReply if self.role.leads && message.term == self.role.term => {
                 self.hear_report(from, message.report);
             }
             _ => {}
         }
+
         let last_index = self.consensus.last_index();
         match self.consensus.step(from, message) {
             None => {}
@@ -528,11 +580,12 @@ impl Node {
         }
     }
 
-    /// The leader never had what this member takes for committed.
-    fn hear_log_differs(&mut self, from: u64, told: LogDiffers) {
-        let is_of_leader = self.consensus.leader() == from && self.consensus.term() == told.term;
-        if is_of_leader && self.consensus.commit() > told.last_index {
-            self.effects.push(Effect::LogDiffers { index: told.last_index + 1 });
+    /// Handles the leader's report that this member acknowledged entries which the leader never had. The histories
+    /// differ if this member considers such an entry committed.
+    fn hear_log_differs(&mut self, from: u64, differs: LogDiffers) {
+        let is_of_leader = self.consensus.leader() == from && self.consensus.term() == differs.term;
+        if is_of_leader && self.consensus.commit() > differs.last_index {
+            self.effects.push(Effect::LogDiffers { index: differs.last_index + 1 });
         }
     }
 
@@ -547,7 +600,7 @@ impl Node {
                 message.report = Some(self.report());
             }
             match &message.snapshot {
-                // Nobody is to get a store that is not to be trusted.
+                // Never send a snapshot of a store that cannot be trusted.
                 Some(_) if self.is_store_broken() => self.consensus.report_snapshot(to, false),
                 Some(meta) => {
                     self.snapshots.pins.insert(to, Pin { index: meta.index, heard: self.ticks });
@@ -559,8 +612,8 @@ impl Node {
     }
 }
 
-/// Whether two statuses differ in counters only.
-fn same_view(told: &NodeStatus, status: &NodeStatus) -> bool {
-    let view = NodeStatus { commit: told.commit, last_index: told.last_index, ..*status };
-    view == *told
+/// Returns whether two statuses are equal apart from `commit` and `last_index`.
+fn same_view(reported: &NodeStatus, status: &NodeStatus) -> bool {
+    let view = NodeStatus { commit: reported.commit, last_index: reported.last_index, ..*status };
+    view == *reported
 }

@@ -1,8 +1,12 @@
-//! Commands on their way into the log: those that wait, those that were forwarded to the leader, and those that a leader
-//! wrote and no quorum has yet.
+//! The queues of commands on their way into the log.
 //!
-//! Owns these queues, what counts as too much, and the encoding of a batch. Decides nothing about raft. Invariants: a
-//! command is in one queue at most; a command that may stand in the log never comes back into `waiting`.
+//! A command first waits in `waiting`, or in `changes` if it is a membership change. A leader encodes waiting commands
+//! as a batch and tracks them in `written` until they are committed. A follower sends them to the leader and tracks
+//! them in `forwarded`. A command that provably missed the log is queued again, so it survives a leader change. The
+//! queues are bounded, which puts back-pressure on clients. This module makes no Raft decisions.
+//!
+//! A command is in at most one queue. A command that may be in the log never returns to `waiting`, so no command is
+//! applied twice.
 
 use crate::api::{NodeConfig, Refusal};
 use crate::consensus::ENTRY_OVERHEAD_BYTES;
@@ -12,32 +16,38 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Committed commands that the store has not applied; beyond, new commands are refused. As many as may wait at one member: one
-/// client's commands, which gather while the disk stands still, must not have those of others refused.
+/// Number of committed but unapplied commands above which new commands are refused. It equals the number of commands
+/// that may wait at one member. Otherwise the commands that one client piles up during a disk stall would cause other
+/// clients to be refused.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
-/// The same in bytes.
+/// Size of the committed but unapplied entries above which new commands are refused, bytes.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
-/// What a command costs in a batch beside its own encoding, bytes: the field's tag and length.
+/// Bytes that a command adds to a batch besides its own encoding: the field's tag and length.
 const COMMAND_OVERHEAD_BYTES: usize = 6;
-/// Forwarded commands that are kept in case the receiver rejects them, bytes; beyond, the oldest are forgotten (their
-/// callers then time out if the receiver rejected them).
+/// Maximum size of the forwarded commands that are kept for a retry, bytes. Above it the oldest are forgotten, and
+/// their callers time out if the leader rejects them.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
-/// Changes of members that wait for their turn, at the most.
+/// Maximum number of waiting membership changes.
 const CHANGES_MAX: usize = 64;
 
-/// Processes of one member whose forwards are remembered.
+/// Maximum number of processes per member whose sequence numbers are remembered to detect duplicate forwards.
 const PROCESSES_MAX: usize = 64;
 
-/// A `Forward`'s incarnation and process. Neither is ordered: a member may start from an older copy of its folder.
-type Process = (u64, u64);
+/// Identifies the process that sent a `Forward`. Neither field shows which process is newer, because a member may start
+/// from an older copy of its folder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Process {
+    incarnation: u64,
+    id: u64,
+}
 
 /// Where a command came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// A caller at this member, or this member's own clock.
+    /// A local caller, or the node itself.
     Here,
-    /// Another member's `Forward`.
+    /// A `Forward` message from another member.
     Forwarded { from: u64, incarnation: u64, sequence: u64 },
 }
 
@@ -48,6 +58,7 @@ struct Waiting {
     origin: Origin,
 }
 
+/// A local command that was sent to the leader and is not known to be committed.
 struct Forwarded {
     command: Command,
     bytes: usize,
@@ -55,62 +66,90 @@ struct Forwarded {
     sent_ms: u64,
     to: u64,
     sequence: u64,
-    /// The leader takes it in this term or never.
+    /// The term in which the command was sent. The leader accepts the command only in this term.
     term: u64,
 }
 
-/// A batch that this member wrote as the leader. Another leader's log may take its place until it is committed.
+/// The time at which the command with this id was forwarded.
+#[derive(Clone, Copy)]
+struct Sent {
+    sent_ms: u64,
+    id: u64,
+}
+
+/// A batch that this member appended as the leader. Until it is committed, another leader may overwrite it.
 struct Written {
     index: u64,
     term: u64,
-    /// Those for which somebody waits here; other members look after what they forwarded.
+    /// The commands that local callers wait for. Other members keep track of the commands that they forwarded.
     commands: Vec<Waiting>,
 }
 
-/// The queues.
+/// A committed batch that the store has not applied.
+#[derive(Clone, Copy)]
+struct Unapplied {
+    index: u64,
+    commands: usize,
+    bytes: usize,
+}
+
+/// The commands that waited too long and must be refused.
+pub(crate) struct Expired {
+    /// The ids of the local commands.
+    pub(crate) ids: Vec<u64>,
+    /// The rejections for commands that other members forwarded, each with its receiver.
+    pub(crate) rejections: Vec<(u64, ForwardRejected)>,
+}
+
+/// The commands that this member has accepted and that are not applied yet.
 #[derive(Default)]
 pub(crate) struct Proposals {
     waiting: VecDeque<Waiting>,
-    /// Not committed as far as is known here, oldest first. No more than raft lets a leader write ahead.
+    /// Batches that are not known to be committed, oldest first. The leader's limit on uncommitted entries bounds this
+    /// queue.
     written: VecDeque<Written>,
-    /// Changes of members: each needs an entry of its own, and waits until the one before is applied.
+    /// Waiting membership changes. Each needs its own entry, and waits until the previous change is applied.
     changes: VecDeque<Waiting>,
-    /// Commands from here that were forwarded, by id.
+    /// Local commands that were forwarded, by id.
     forwarded: BTreeMap<u64, Forwarded>,
-    /// When they were sent, oldest first; may name commands that are gone.
-    forwarded_order: VecDeque<(u64, u64)>,
+    /// The forwarded commands in the order of sending. It may list commands that have since left `forwarded`.
+    forwarded_order: VecDeque<Sent>,
     forwarded_bytes: usize,
+    /// Sequence number of the latest `Forward` that this process sent.
     sequence: u64,
-    /// What was forwarded up to this sequence number may stand in a part of the log that this member never saw.
+    /// Commands that were forwarded up to this sequence number may be in entries that a snapshot skipped, so a leader
+    /// change must not queue them again.
     unseen_sequence: u64,
     /// The term of the newest committed entry.
     committed_term: u64,
-    /// The receiver rejected, though it still seems to lead: wait for the next tick.
+    /// Whether forwarding is paused until the next tick, because the current leader rejected a `Forward`.
     forward_held: bool,
-    /// For each member, the newest sequence number seen of each of its latest processes.
+    /// For each member, the highest sequence number received from each of its latest processes.
     seen: BTreeMap<u64, VecDeque<(Process, u64)>>,
-    /// Entries handed to the store and not applied: index, commands, bytes.
-    backlog: VecDeque<(u64, usize, usize)>,
+    /// Committed batches that the store has not applied, oldest first.
+    backlog: VecDeque<Unapplied>,
     backlog_commands: usize,
     backlog_bytes: usize,
 }
 
-/// What became of a member's `Forward`.
+/// The result of receiving a `Forward` from another member.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ForwardVerdict {
-    /// Its commands wait here.
+    /// The commands are queued on this member.
     Taken,
-    /// A copy, or one that came too late: what became of it is unknown.
+    /// The message is a duplicate or came too late. Its commands may have been proposed earlier.
     Dropped,
-    /// Certainly not proposed.
+    /// The commands were certainly not proposed, so the sender may retry them.
     Rejected,
 }
 
+/// Returns whether the command is accepted even when the backlog of unapplied entries is full.
 fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
-/// What a leader proposes of its own accord: void without its leadership, and nobody waits for it.
+/// Returns whether a leader issued the command by itself. Such a command has no caller, and is dropped when the leader
+/// steps down.
 fn is_own(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
@@ -120,7 +159,8 @@ fn is_change(command: &Command) -> bool {
 }
 
 impl Proposals {
-    /// Queues callers' commands; returns the ids of those that are too many.
+    /// Queues the commands of local callers. Returns the ids of the commands that are refused because a limit is
+    /// reached.
     pub(crate) fn add(&mut self, now_ms: u64, config: &NodeConfig, commands: Vec<Command>) -> Vec<u64> {
         let mut refused = Vec::new();
         let backlog_full = self.backlog_commands > BACKLOG_COMMANDS_MAX || self.backlog_bytes > BACKLOG_BYTES_MAX;
@@ -139,7 +179,8 @@ impl Proposals {
         refused
     }
 
-    /// Queues what this leader asks for by itself (promotions, digests); it is little, see the callers' bounds.
+    /// Queues a command that the node issues itself, such as a promotion or a digest report. No limit applies here,
+    /// because the calling functions issue few commands.
     pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
         self.push(now_ms, Command { id: 0, operation: Some(operation), caller, allowance: None }, Origin::Here);
     }
@@ -153,8 +194,9 @@ impl Proposals {
         if is_change(command) { &mut self.changes } else { &mut self.waiting }
     }
 
-    /// Takes another member's commands if this member leads in the term that the sender means. `since_term`: the term in
-    /// which this process started; what it was sent in that term or before may have reached its predecessor.
+    /// Queues the commands that another member forwarded. `leads` says whether this member leads in the term that the
+    /// message names. `since_term` is the term in which this process started: a message from that term or an earlier
+    /// one is dropped, because the previous process may have received it, too.
     pub(crate) fn add_forwarded(
         &mut self,
         now_ms: u64,
@@ -164,14 +206,16 @@ impl Proposals {
         leads: bool,
         since_term: u64,
     ) -> ForwardVerdict {
-        let newest = self.newest_seen(from, (forward.incarnation, forward.process));
+        let newest = self.newest_seen(from, Process { incarnation: forward.incarnation, id: forward.process });
         if forward.sequence <= *newest || forward.term <= since_term {
             return ForwardVerdict::Dropped;
         }
         *newest = forward.sequence;
+
         if !leads || self.waiting.len() >= config.waiting_max || self.changes.len() >= CHANGES_MAX {
             return ForwardVerdict::Rejected;
         }
+
         let origin = Origin::Forwarded { from, incarnation: forward.incarnation, sequence: forward.sequence };
         for command in std::mem::take(&mut forward.commands) {
             self.push(now_ms, command, origin);
@@ -179,6 +223,7 @@ impl Proposals {
         ForwardVerdict::Taken
     }
 
+    /// Returns the highest sequence number received from a process. An unknown process starts at 0.
     fn newest_seen(&mut self, from: u64, process: Process) -> &mut u64 {
         let processes = self.seen.entry(from).or_default();
         let position = processes.iter().position(|(known, _)| *known == process).unwrap_or_else(|| {
@@ -189,8 +234,8 @@ impl Proposals {
         &mut processes[position].1
     }
 
-    /// Nobody waits for these any more. What stands in no log yet is dropped, and what another member was sent, or this one wrote
-    /// as the leader, is not tried again.
+    /// Forgets local commands whose callers have stopped waiting. Waiting commands are dropped. Commands that were
+    /// already forwarded or appended may still be committed, but are not retried.
     pub(crate) fn give_up(&mut self, ids: &BTreeSet<u64>) {
         let is_wanted = |waiting: &Waiting| waiting.origin != Origin::Here || !ids.contains(&waiting.command.id);
         self.waiting.retain(is_wanted);
@@ -203,18 +248,19 @@ impl Proposals {
         }
     }
 
-    /// Whether nothing waits.
+    /// Returns whether no command waits for a batch. Membership changes do not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// The oldest commands that fit into `bytes_max`, one at least.
+    /// Returns the oldest waiting commands that fit into `bytes_max`. The first command is included even if it is
+    /// larger.
     pub(crate) fn next_batch(&mut self, bytes_max: usize) -> impl Iterator<Item = &mut Command> {
         let count = self.count_within(bytes_max, usize::MAX);
         self.waiting.iter_mut().take(count).map(|waiting| &mut waiting.command)
     }
 
-    /// Encodes the oldest `count` commands as a batch. They keep waiting until [`Self::proposed`].
+    /// Encodes the oldest `count` commands as a batch. They stay in the queue until [`Self::proposed`] is called.
     pub(crate) fn encode_batch(&self, count: usize) -> Bytes {
         let bytes = self.waiting.iter().take(count).map(|waiting| waiting.bytes).sum();
         let mut batch = BytesMut::with_capacity(bytes);
@@ -233,7 +279,7 @@ impl Proposals {
         fits.take(count_max).count().max(usize::from(!self.waiting.is_empty()))
     }
 
-    /// The oldest `count` commands stand in this member's log, in one entry.
+    /// Records that the leader appended the oldest `count` commands as the entry at `index`, and dequeues them.
     pub(crate) fn proposed(&mut self, count: usize, index: u64, term: u64) {
         let is_awaited = |waiting: &Waiting| waiting.origin == Origin::Here && waiting.command.id != 0;
         let commands: Vec<Waiting> = self.waiting.drain(..count).filter(is_awaited).collect();
@@ -242,21 +288,23 @@ impl Proposals {
         }
     }
 
-    /// The oldest change of members that waits.
+    /// Returns the oldest waiting membership change.
     pub(crate) fn next_change(&self) -> Option<&Command> {
         self.changes.front().map(|waiting| &waiting.command)
     }
 
-    /// Takes the oldest change of members out: it stands in the log, or will not be proposed.
+    /// Dequeues the oldest membership change after it was proposed or refused. Returns its command id and origin.
     pub(crate) fn take_change(&mut self) -> Option<(u64, Origin)> {
         self.changes.pop_front().map(|waiting| (waiting.command.id, waiting.origin))
     }
 
-    /// Takes what waits into one message for the leader.
+    /// Moves waiting commands into one message for the leader `to`. Returns `None` if no command waits or forwarding is
+    /// paused.
     pub(crate) fn forward(&mut self, now_ms: u64, config: &NodeConfig, to: u64, term: u64) -> Option<Forward> {
         if (self.waiting.is_empty() && self.changes.is_empty()) || self.forward_held {
             return None;
         }
+
         let count = self.count_within(config.entry_bytes_max, config.waiting_max);
         self.sequence += 1;
         let mut commands = Vec::with_capacity(count);
@@ -267,17 +315,20 @@ impl Proposals {
                 continue;
             }
             self.forwarded_bytes += waiting.bytes;
-            self.forwarded_order.push_back((now_ms, id));
+            self.forwarded_order.push_back(Sent { sent_ms: now_ms, id });
             let Waiting { command, bytes, since_ms, .. } = waiting;
             let forwarded = Forwarded { command, bytes, since_ms, sent_ms: now_ms, to, sequence: self.sequence, term };
             if let Some(replaced) = self.forwarded.insert(id, forwarded) {
                 self.forwarded_bytes -= replaced.bytes;
             }
         }
+
+        // Bound the memory that is kept for retries by forgetting the oldest commands.
         while self.forwarded_bytes > FORWARDED_BYTES_MAX || self.forwarded_order.len() > 2 * config.waiting_max {
-            let Some((sent_ms, id)) = self.forwarded_order.pop_front() else { break };
+            let Some(Sent { sent_ms, id }) = self.forwarded_order.pop_front() else { break };
             self.forget_sent(sent_ms, id);
         }
+
         Some(Forward {
             incarnation: config.incarnation,
             process: config.process,
@@ -287,18 +338,20 @@ impl Proposals {
         })
     }
 
+    /// Forgets a forwarded command, unless it was forwarded again after `sent_ms`.
     fn forget_sent(&mut self, sent_ms: u64, id: u64) {
         if self.forwarded.get(&id).is_some_and(|forwarded| forwarded.sent_ms == sent_ms) {
             self.take_forwarded(id);
         }
     }
 
-    /// A member says that it proposed nothing of a `Forward`: its commands wait again, before all others.
-    /// `leader`: who leads as far as this member knows.
+    /// Handles the rejection of a `Forward`: its commands return to the front of the queue. `leader` is the leader that
+    /// this member currently knows.
     pub(crate) fn forward_rejected(&mut self, from: u64, config: &NodeConfig, leader: u64, rejected: &ForwardRejected) {
         if rejected.incarnation != config.incarnation {
             return;
         }
+
         for id in rejected.ids.iter().rev() {
             let matches = |forwarded: &Forwarded| forwarded.to == from && forwarded.sequence == rejected.sequence;
             if self.forwarded.get(id).is_some_and(matches)
@@ -307,10 +360,13 @@ impl Proposals {
                 self.queue_of(&waiting.command).push_front(waiting);
             }
         }
+
+        // An immediate retry would go to the same member and be rejected again.
         self.forward_held |= from == leader;
     }
 
-    /// A member says that it will not propose a command, ever: answers whether it was one of those forwarded to it.
+    /// Handles a leader's final refusal of a forwarded command. Returns whether this process was waiting for that
+    /// leader to propose the command.
     pub(crate) fn forward_refused(&mut self, from: u64, config: &NodeConfig, refused: &ForwardRefused) -> bool {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
@@ -320,19 +376,20 @@ impl Proposals {
         is_meant
     }
 
-    /// Forgets that a command was forwarded. Returns it in the form in which it can wait again.
+    /// Removes a command from `forwarded`, and returns it ready to be queued again.
     fn take_forwarded(&mut self, id: u64) -> Option<Waiting> {
         let Forwarded { command, bytes, since_ms, .. } = self.forwarded.remove(&id)?;
         self.forwarded_bytes -= bytes;
         Some(Waiting { command, bytes, since_ms, origin: Origin::Here })
     }
 
-    /// Forwarding may be tried (again): a tick passed, or somebody else leads.
+    /// Resumes forwarding after a rejection. The node calls this on each tick and when the leader or the term changes.
     pub(crate) fn release_forwards(&mut self) {
         self.forward_held = false;
     }
 
-    /// This member does not lead any more: other members' commands go back, and its own are moot.
+    /// Cleans up the queues when this member stops leading. Drops the commands that it issued as the leader, and
+    /// returns rejections for the commands that other members forwarded, each with its receiver.
     pub(crate) fn stop_leading(&mut self, leader: u64) -> Vec<(u64, ForwardRejected)> {
         let mut foreign = Vec::new();
         for queue in [&mut self.waiting, &mut self.changes] {
@@ -347,14 +404,10 @@ impl Proposals {
         rejections(leader, foreign)
     }
 
-    /// Takes out the commands that waited too long: the ids of those from here, and the rejections for other members.
-    pub(crate) fn expire(
-        &mut self,
-        now_ms: u64,
-        config: &NodeConfig,
-        leader: u64,
-    ) -> (Vec<u64>, Vec<(u64, ForwardRejected)>) {
-        while let Some(&(sent_ms, id)) = self.forwarded_order.front()
+    /// Removes the commands that have waited too long, and returns the refusals to send.
+    pub(crate) fn expire(&mut self, now_ms: u64, config: &NodeConfig, leader: u64) -> Expired {
+        // Forwarded and appended commands may still be committed, so they are forgotten without a refusal.
+        while let Some(&Sent { sent_ms, id }) = self.forwarded_order.front()
             && sent_ms.saturating_add(config.waiting_ms_max) <= now_ms
         {
             self.forwarded_order.pop_front();
@@ -364,6 +417,8 @@ impl Proposals {
         while self.written.front().is_some_and(|written| written.commands.iter().all(is_late)) {
             self.written.pop_front();
         }
+
+        // Waiting commands are in no log, so it is safe to refuse them.
         let (mut ids, mut foreign) = (Vec::new(), Vec::new());
         for queue in [&mut self.waiting, &mut self.changes] {
             while queue.front().is_some_and(is_late)
@@ -376,28 +431,36 @@ impl Proposals {
                 }
             }
         }
-        (ids, rejections(leader, foreign))
+        Expired { ids, rejections: rejections(leader, foreign) }
     }
 
-    /// An entry is committed, and all before it went through here and [`Self::committed`]. With the first one of a
-    /// new term the log holds for good what it took from earlier leaders: commands that were forwarded to those, or written by
-    /// this member as one, and do not stand in it never will, so they wait again, before all others. Changes of members don't,
-    /// since an earlier leader may yet say that it refused one.
+    /// Records that an entry is committed. All earlier entries must have passed through this function and
+    /// [`Self::committed`].
+    ///
+    /// The first committed entry of a term settles which entries of earlier terms are in the log. A command that was
+    /// forwarded or appended in an earlier term and is not committed by then never will be, so it returns to the front
+    /// of the queue. Membership changes are not queued again, because an earlier leader may still report that it
+    /// refused one.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
         }
+
         if term <= self.committed_term {
             return;
         }
         self.committed_term = term;
-        // Terms only grow in the log, so the older ones come first. What this member wrote in the new term stands.
+
+        // Queue the overwritten batches again. Terms only grow in the log, so these batches come first. Batches of the
+        // new term remain valid.
         let older = self.written.partition_point(|written| written.term < term);
         for written in self.written.drain(..older).rev() {
             for waiting in written.commands.into_iter().rev() {
                 self.waiting.push_front(waiting);
             }
         }
+
+        // Queue the commands that were forwarded to earlier leaders again, unless a snapshot may contain them.
         let unseen = self.unseen_sequence;
         let is_lost = |forwarded: &Forwarded| {
             forwarded.term < term && forwarded.sequence > unseen && !is_change(&forwarded.command)
@@ -410,19 +473,20 @@ impl Proposals {
         }
     }
 
-    /// A snapshot takes the place of entries up to `index` that this member never saw.
+    /// Records that a snapshot replaces the entries up to `index`. This member never sees those entries, so it cannot
+    /// know which of its commands they contain.
     pub(crate) fn skipped_entries(&mut self, index: u64) {
         self.unseen_sequence = self.sequence;
         self.written.retain(|written| written.index > index);
     }
 
-    /// A committed change of members goes to the store.
+    /// Records that the membership change with this command id is committed.
     pub(crate) fn committed_change(&mut self, id: u64) {
         self.take_forwarded(id);
     }
 
-    /// A committed batch goes to the store. Answers whether it may change the state: whether it holds more than the
-    /// members' comparing of digests.
+    /// Records that a batch is committed and adds it to the backlog. Returns whether the batch may change the state,
+    /// which is true unless it consists only of digest checks and digest reports.
     pub(crate) fn committed(&mut self, index: u64, batch: &[u8]) -> bool {
         let mut commands = 0;
         let mut changes = false;
@@ -433,42 +497,49 @@ impl Proposals {
                 self.take_forwarded(id);
             }
         }
+
         let bytes = batch.len() + ENTRY_OVERHEAD_BYTES;
-        self.backlog.push_back((index, commands, bytes));
+        self.backlog.push_back(Unapplied { index, commands, bytes });
         self.backlog_commands += commands;
         self.backlog_bytes += bytes;
         changes
     }
 
-    /// Committed entries that the store has not applied, bytes.
+    /// Returns the size of the committed batches that the store has not applied, bytes.
     pub(crate) fn unapplied_bytes(&self) -> usize {
         self.backlog_bytes
     }
 
-    /// Whether the store's progress decides soon over what may come.
+    /// Returns whether the queues need prompt reports of the store's progress, because the backlog is half full or a
+    /// membership change waits.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
             || self.backlog_bytes > BACKLOG_BYTES_MAX / 2
             || !self.changes.is_empty()
     }
 
-    /// The store applied everything up to `index`.
+    /// Removes the batches up to `index` from the backlog, after the store has applied them.
     pub(crate) fn applied(&mut self, index: u64) {
-        while let Some(&(oldest, commands, bytes)) = self.backlog.front()
+        while let Some(&Unapplied { index: oldest, commands, bytes }) = self.backlog.front()
             && oldest <= index
         {
             self.backlog.pop_front();
             self.backlog_commands -= commands;
             self.backlog_bytes -= bytes;
         }
+        debug_assert!(
+            !self.backlog.is_empty() || (self.backlog_commands == 0 && self.backlog_bytes == 0),
+            "an empty backlog has no commands and no bytes"
+        );
     }
 }
 
-/// Why commands that waited too long are refused.
+/// Returns the reason for refusing commands that waited too long.
 pub(crate) fn expiry_reason(leader: u64) -> Refusal {
     if leader == 0 { Refusal::NoLeader } else { Refusal::TooManyRequests }
 }
 
+/// Builds one rejection for each `Forward` that the commands came in, and returns each with its receiver.
 fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)> {
     let mut by_forward: BTreeMap<(u64, u64, u64), Vec<u64>> = BTreeMap::new();
     for waiting in foreign {
@@ -482,13 +553,14 @@ fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)>
         .collect()
 }
 
-/// Whether an encoded command belongs to a round of digests.
+/// Returns whether an encoded command is a digest check or a digest report.
 fn is_comparing(command: &[u8]) -> bool {
     let operation = Command::decode(command).ok().and_then(|command| command.operation);
     matches!(operation, Some(Operation::DigestCheck(_) | Operation::DigestReport(_)))
 }
 
-/// The commands in an encoded `CommandBatch`, not decoded, each with its id. Ends at whatever is no command.
+/// An iterator over an encoded `CommandBatch` that yields the id and the undecoded bytes of each command. It stops at
+/// the first field that is not a well-formed command.
 struct Commands<'a>(&'a [u8]);
 
 impl<'a> Iterator for Commands<'a> {
@@ -499,6 +571,7 @@ impl<'a> Iterator for Commands<'a> {
         let length = usize::try_from(prost::encoding::decode_varint(&mut rest).ok()?).ok()?;
         let command = rest.get(..length)?;
         self.0 = &rest[length..];
+
         let id = match command.split_first() {
             // The id is the first field and of fixed width; an id of 0 is not written.
             Some((&0x09, id)) => u64::from_le_bytes(*id.first_chunk()?),

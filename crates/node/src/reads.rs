@@ -1,13 +1,16 @@
-//! Linearizable reads: which callers wait, for which round, and for which index.
+//! The queue of linearizable reads, which use Raft's read-index protocol.
 //!
-//! One read-index round serves every ticket that was waiting when it began; tickets that come later wait for the next
-//! one. Owns the tickets only: rounds are raft's. Invariant: a ticket is answered exactly once, and with success only
-//! when the store has applied what was committed at a moment after the ticket came.
+//! Each read has a ticket. A ticket waits for the next read-index round, then for the result of that round, and then
+//! until the store has applied the resulting index. One round serves all tickets that were waiting when it began; later
+//! tickets wait for the next round. This module tracks only the tickets, and Raft runs the rounds.
+//!
+//! Every ticket is answered exactly once. It succeeds only when the store has applied everything that was committed at
+//! some moment after the ticket arrived.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// A lost question or answer is repeated after so many ticks.
+/// Ticks after which an unanswered read-index request is repeated.
 const RETRY_TICKS: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -16,15 +19,18 @@ struct Ticket {
     since_ms: u64,
 }
 
+/// The read-index round in progress.
 struct Round {
-    /// Of its questions, the first and the last: each is asked with a counter of its own, since an answer to one says nothing about
-    /// who came between it and the next. All of them are good for these tickets, which came before the first.
+    /// The counters of the round's first and latest request. Each retry has a new counter, because a reply confirms
+    /// only the reads that arrived before its own request. All tickets of this round arrived before the first request,
+    /// so a reply to any of the requests confirms them.
     counters: RangeInclusive<u64>,
     tickets: Vec<Ticket>,
     asked: Asked,
 }
 
-/// Whom a round asked, and when: another leader or a long silence means to ask again.
+/// The leader, term and tick of a round's latest request. The request is repeated after a timeout, or when the leader
+/// or the term changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) leader: u64,
@@ -32,28 +38,37 @@ pub(crate) struct Asked {
     pub(crate) tick: u64,
 }
 
-/// The tickets.
+/// Tickets that may read once the store has applied `index`.
+struct Confirmed {
+    index: u64,
+    tickets: Vec<Ticket>,
+}
+
+/// All linearizable reads that are not answered yet.
 #[derive(Default)]
 pub(crate) struct Reads {
+    /// Tickets that wait for the next round.
     waiting: VecDeque<Ticket>,
     round: Option<Round>,
-    /// Tickets whose index is known, by rising index.
-    confirmed: VecDeque<(u64, Vec<Ticket>)>,
+    /// Tickets whose read index is known, in ascending order of that index.
+    confirmed: VecDeque<Confirmed>,
+    /// Number of tickets in all three stages.
     count: usize,
 }
 
 impl Reads {
-    /// Queues a ticket; `false` when there are `max` already.
+    /// Queues a ticket. Returns `false` if `max` tickets are queued already.
     pub(crate) fn add(&mut self, now_ms: u64, number: u64, max: usize) -> bool {
         if self.count >= max {
             return false;
         }
+
         self.count += 1;
         self.waiting.push_back(Ticket { number, since_ms: now_ms });
         true
     }
 
-    /// All that waits may read at `index`, without a round.
+    /// Confirms all unconfirmed tickets at `index`, without a round.
     pub(crate) fn confirm_waiting(&mut self, index: u64) {
         let mut tickets: Vec<Ticket> = self.waiting.drain(..).collect();
         if let Some(round) = self.round.take() {
@@ -62,8 +77,8 @@ impl Reads {
         self.confirm(index, tickets);
     }
 
-    /// Whether a question is to be asked at this moment, with the context's `counter`, which no other had: that of a new round for
-    /// what waits, or that of the present one again.
+    /// Returns whether to send a read-index request, which either starts a round for the waiting tickets or retries the
+    /// current round. If so, records the request under `counter`, which must not have been used before.
     pub(crate) fn ask(&mut self, counter: u64, asked: Asked) -> bool {
         if let Some(round) = &mut self.round {
             let same = round.asked.leader == asked.leader && round.asked.term == asked.term;
@@ -74,6 +89,7 @@ impl Reads {
             round.counters = *round.counters.start()..=counter;
             return true;
         }
+
         if self.waiting.is_empty() {
             return false;
         }
@@ -81,7 +97,7 @@ impl Reads {
         true
     }
 
-    /// A round ended: what it asked for is known.
+    /// Confirms the current round's tickets at `index`, if `counter` belongs to that round.
     pub(crate) fn round_ended(&mut self, counter: u64, index: u64) {
         if let Some(round) = self.round.take_if(|round| round.counters.contains(&counter)) {
             self.confirm(index, round.tickets);
@@ -92,21 +108,23 @@ impl Reads {
         if tickets.is_empty() {
             return;
         }
-        // An index below an earlier one happens after a change of leader, and waiting for the higher one is correct.
-        let index = self.confirmed.back().map_or(index, |(newest, _)| index.max(*newest));
-        self.confirmed.push_back((index, tickets));
+
+        // After a leader change, the index may be lower than an earlier one. Waiting for the higher index is also
+        // correct, and keeps the queue sorted.
+        let index = self.confirmed.back().map_or(index, |newest| index.max(newest.index));
+        self.confirmed.push_back(Confirmed { index, tickets });
     }
 
-    /// Whether tickets wait for the store to apply more.
+    /// Returns whether confirmed tickets wait for the store to apply more entries.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.confirmed.is_empty()
     }
 
-    /// Takes the tickets that may read a store that has applied `applied`.
+    /// Removes and returns the tickets whose read index is at most `applied`.
     pub(crate) fn take_ready(&mut self, applied: u64) -> Vec<u64> {
         let mut ready = Vec::new();
-        while self.confirmed.front().is_some_and(|(index, _)| *index <= applied)
-            && let Some((_, tickets)) = self.confirmed.pop_front()
+        while self.confirmed.front().is_some_and(|confirmed| confirmed.index <= applied)
+            && let Some(Confirmed { tickets, .. }) = self.confirmed.pop_front()
         {
             ready.extend(tickets.iter().map(|ticket| ticket.number));
         }
@@ -114,7 +132,7 @@ impl Reads {
         ready
     }
 
-    /// Takes the tickets that came before `before_ms` and whose index is unknown.
+    /// Removes and returns the unconfirmed tickets that arrived at `before_ms` or earlier.
     pub(crate) fn take_expired(&mut self, before_ms: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         if let Some(round) = &mut self.round {
@@ -124,11 +142,13 @@ impl Reads {
                 self.round = None;
             }
         }
+
         while self.waiting.front().is_some_and(|ticket| ticket.since_ms <= before_ms)
             && let Some(ticket) = self.waiting.pop_front()
         {
             expired.push(ticket.number);
         }
+
         self.count -= expired.len();
         expired
     }

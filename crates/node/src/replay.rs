@@ -1,6 +1,6 @@
-//! Committed entries from somewhere else than a running node: a backup.
+//! Applies committed entries from a backup to a store, without a running node.
 //!
-//! Owns nothing but the way back into a store. Invariant: an entry does to a store what it did to the members'.
+//! Each entry has the same effect on this store as it had on the stores of the members.
 
 use crate::api::{CommittedEntry, HardState, Payload};
 use crate::consensus::{Consensus, ConsensusStart};
@@ -8,11 +8,11 @@ use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
 use quorate_store::store::Store;
 
-/// Normal entries, by raft's number.
+/// Raft's type number for a normal entry (`EntryNormal`).
 const NORMAL: u32 = 0;
-/// Any id that no member has: nobody asks who reads.
+/// The id of the temporary Raft instance. Any id that no member has will do.
 const READER: u64 = u64::MAX;
-/// Raft wants more than one; no time passes here.
+/// Raft requires a value above 1. The value has no effect, because the temporary instance never ticks.
 const ELECTION_TICKS: usize = 10;
 
 /// Applies the next entry to a store.
@@ -22,17 +22,20 @@ pub fn apply(store: &mut Store, entry: LogEntry) -> Result<(), DiskError> {
     if index != store.reader().applied_index() + 1 {
         return refused("does not follow what the store has applied");
     }
+
     let Some(committed) = committed(entry, store) else { return refused("is none that members write") };
     crate::apply::apply_to(store, committed, &|_| false).map(drop)
 }
 
-/// The entry as a node would have handed it out. A change of members is judged once more, by the same rules and members.
+/// Converts a log entry into the form in which a node passes it to the store. A membership change goes through a
+/// temporary Raft instance with the store's members, which reaches the same verdict as the cluster did.
 fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     let (index, term) = (entry.index, entry.term);
     if entry.entry_type == NORMAL {
         let payload = if entry.data.is_empty() { Payload::Empty } else { Payload::Commands(entry.data) };
         return Some(CommittedEntry { index, term, payload });
     }
+
     let position = store.position();
     let mut consensus = Consensus::new(ConsensusStart {
         id: READER,

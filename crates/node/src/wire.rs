@@ -1,7 +1,7 @@
-//! From a peer's bytes to a message: the one way, and the only one.
+//! Decodes the messages of peers. All Raft and peer messages must be decoded here.
 //!
-//! Looks at the shape of everything in them that is decoded now or later, so that nothing a peer sends can exhaust a thread's
-//! stack, here or on any member that applies it.
+//! The decoders first check the nesting depth of the message, including the commands in log entries, which are decoded
+//! later. So a peer's message cannot overflow a thread's stack, on this member or on any member that applies it.
 
 use crate::consensus::{MessageClass, check_entries, classify};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use quorate_proto::quoratepb::{PeerMessage, RaftMessage};
 use quorate_proto::shape::{NoMessage, decode};
 use quorate_proto::shape::{QUORATEPB_PEERMESSAGE, QUORATEPB_RAFTMESSAGE};
 
-/// What members say to each other all the time.
+/// Checks and decodes a regular message from a peer.
 pub fn peer_message(bytes: Bytes) -> Result<PeerMessage, NoMessage> {
     let message: PeerMessage = decode(bytes, &QUORATEPB_PEERMESSAGE)?;
     if let Some(Kind::Raft(message)) = &message.kind {
@@ -19,18 +19,18 @@ pub fn peer_message(bytes: Bytes) -> Result<PeerMessage, NoMessage> {
     Ok(message)
 }
 
-/// Whether it carries a part of the log.
+/// Returns whether the message is a Raft append.
 pub fn is_append(message: &PeerMessage) -> bool {
     matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
-/// Whether it carries commands, entries or records. These may be large, and the first two must keep their order among themselves.
-/// All other messages are small or paced, and may overtake them.
+/// Returns whether the message carries commands, log entries or records. Such messages may be large, and those with
+/// commands or entries must stay in order. All other messages are small or rate-limited, and may overtake them.
 pub fn is_bulk(message: &PeerMessage) -> bool {
     is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
 }
 
-/// What a snapshot begins with.
+/// Checks and decodes the Raft message at the start of a snapshot stream.
 pub fn snapshot_message(bytes: Bytes) -> Result<RaftMessage, NoMessage> {
     let message = decode(bytes, &QUORATEPB_RAFTMESSAGE)?;
     check_entries(&message)?;
@@ -44,9 +44,9 @@ mod tests {
     use quorate_proto::quoratepb::LogEntry;
     use quorate_proto::shape::{Malformed, TXN_LEVELS_MAX};
 
-    /// Bytes as the fields of these tags in each other, the first one outermost.
+    /// Wraps `bytes` in nested protobuf fields with these tags. The first tag is the outermost field.
     fn within(tags: &[u8], bytes: &[u8]) -> Vec<u8> {
-        // Written from the end.
+        // Build the message back to front, because each length precedes the bytes that it counts.
         let mut reversed: Vec<u8> = bytes.iter().rev().copied().collect();
         for tag in tags.iter().rev() {
             let mut length = Vec::new();
@@ -58,7 +58,7 @@ mod tests {
         reversed
     }
 
-    /// A command with so many transactions in each other.
+    /// Returns an encoded command with `txn_levels` nested transactions.
     fn command(txn_levels: usize) -> Vec<u8> {
         let tags: Vec<u8> =
             [0x22].into_iter().chain([0x12, 0x22].into_iter().cycle().take(2 * txn_levels - 2)).collect();
@@ -71,8 +71,8 @@ mod tests {
         peer_message(PeerMessage { kind: Some(Kind::Raft(message)) }.encode_to_vec().into())
     }
 
-    /// Everything that comes from clients and peers passes one check of its depth before it is decoded. The bound must fit the
-    /// smallest stack that decodes.
+    /// Every message from a client or a peer passes a depth check before it is decoded. The limit must fit the smallest
+    /// stack of any thread that decodes.
     #[test]
     fn no_depth_reaches_a_decoder() {
         for (levels, wanted) in [

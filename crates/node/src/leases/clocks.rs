@@ -1,29 +1,30 @@
 //! The deadline of each lease, on this member's steady clock.
 //!
-//! Invariant: no deadline here is earlier than a renewal that this member has acknowledged. Where it does not know, it counts a whole
-//! TTL from the moment at which it learns of the lease. Only the first process on an imported folder begins with less.
+//! No deadline here is earlier than a renewal that this member has acknowledged. If the member does not know a lease's
+//! deadline, it counts a full TTL from the moment at which it learns of the lease. Only the first process on an
+//! imported folder starts with less, because it knows the remaining times.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Times are cut to whole milliseconds, at the renewal and in each copy of a deadline. A lease lasts so much longer, so that it never
-/// ends before its TTL.
+/// Extra time before a lease expires, ms. Times are rounded down to whole milliseconds at the renewal and in each copy
+/// of a deadline. This margin ensures that a lease still never expires before its TTL.
 const ROUNDING_MS: u64 = 5;
 
-/// A lease that the store has applied.
+/// The TTL and deadline of a lease whose grant the store has applied.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
     /// See [`quorate_store::lease::Lease::renewals`].
     renewals: u64,
-    /// The number of its newest change in the leader's [`Order`].
+    /// The sequence number of the lease's newest change in the leader's [`Order`].
     sequence: u64,
 }
 
-/// The leader's deadline for a grant that the store here has not reached.
+/// A deadline from the leader for a grant that the local store has not applied yet.
 #[derive(Clone, Copy, Debug)]
 struct Ahead {
     renewals: u64,
@@ -33,10 +34,11 @@ struct Ahead {
 /// The two indexes that only a leader needs.
 #[derive(Debug, Default)]
 struct Order {
-    /// Counts the changes of deadlines in this term.
+    /// The sequence number of the newest deadline change in this term.
     sequence: u64,
+    /// Lease ids by the sequence number of their newest change.
     by_sequence: BTreeMap<u64, i64>,
-    /// Leaves out the leases whose expiry is proposed.
+    /// The deadline and id of each lease, except for leases whose expiry has been proposed.
     by_deadline: BTreeSet<(u64, i64)>,
 }
 
@@ -51,7 +53,7 @@ pub(crate) struct LeaseClocks {
 }
 
 impl LeaseClocks {
-    /// Takes the leases of a store that was opened or installed.
+    /// Loads the leases of a store that was opened or installed. A lease that is already known keeps its deadline.
     pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
         let known = std::mem::take(&mut self.by_id);
         for &LeaseRecord { id, ttl_s, renewals, remaining_s } in records {
@@ -67,7 +69,7 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Follows what an applied entry did.
+    /// Updates the deadlines for a grant, renewal or end of a lease that the store has applied.
     pub(crate) fn change(&mut self, now_ms: u64, change: LeaseChange) {
         let (id, ttl_ms, renewals) = match change {
             LeaseChange::Granted { id, ttl_s, renewals } => (id, ttl_ms(ttl_s), renewals),
@@ -84,7 +86,8 @@ impl LeaseClocks {
         self.set_deadline(id, clock.deadline_ms);
     }
 
-    /// The clock of a grant or renewal that the store has just applied, perhaps long after the leader's store did.
+    /// Returns the clock for a grant or renewal that the store has just applied. The local store may lag far behind the
+    /// leader's, so a deadline that the leader has already sent takes precedence over a full TTL.
     fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
         self.renewals_applied = self.renewals_applied.max(renewals);
         let deadline_ms = match self.ahead.get(&id) {
@@ -117,30 +120,30 @@ impl LeaseClocks {
         clock.deadline_ms = deadline_ms;
     }
 
-    /// Whether there is no lease.
+    /// Returns whether there are no leases.
     pub(crate) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The time that a lease has left, ms; `None`: there is no such lease.
+    /// Returns the remaining time of a lease in ms, or `None` if the lease does not exist.
     pub(crate) fn remaining_ms(&self, now_ms: u64, id: i64) -> Option<u64> {
         self.by_id.get(&id).map(|clock| clock.deadline_ms.saturating_sub(now_ms))
     }
 
-    /// Gives a lease its whole TTL from now on, and returns that, ms.
+    /// Restarts a lease's full TTL and returns the TTL in ms, or `None` if the lease does not exist.
     pub(crate) fn renew(&mut self, now_ms: u64, id: i64) -> Option<u64> {
         let ttl_ms = self.by_id.get(&id)?.ttl_ms;
         self.set_deadline(id, now_ms.saturating_add(ttl_ms));
         Some(ttl_ms)
     }
 
-    /// Lets a lease last at least so much longer, up to its TTL.
+    /// Extends a lease so that it has at least `remaining_ms` left, capped at its TTL. Never shortens the lease.
     pub(crate) fn extend(&mut self, now_ms: u64, id: i64, remaining_ms: u64) {
         let Some(clock) = self.by_id.get(&id) else { return };
         self.set_deadline(id, clock.deadline_ms.max(now_ms.saturating_add(remaining_ms.min(clock.ttl_ms))));
     }
 
-    /// Treats every lease as if it had been renewed `ago_ms` before now.
+    /// Extends every lease as if it had been renewed `ago_ms` ago.
     pub(crate) fn assume_renewed(&mut self, now_ms: u64, ago_ms: u64) {
         for clock in self.by_id.values_mut() {
             clock.deadline_ms = clock.deadline_ms.max(now_ms.saturating_add(clock.ttl_ms).saturating_sub(ago_ms));
@@ -148,8 +151,9 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// No client could renew for `missed_ms` until now: each lease lasts so much longer, up to its TTL.
-    pub(crate) fn put_off(&mut self, now_ms: u64, missed_ms: u64) {
+    /// Extends every lease by `missed_ms`, the time in which clients could not renew. The extension stops at a full TTL
+    /// from `now_ms`.
+    pub(crate) fn postpone(&mut self, now_ms: u64, missed_ms: u64) {
         for clock in self.by_id.values_mut() {
             let renewed_ms = now_ms.saturating_add(clock.ttl_ms).max(clock.deadline_ms);
             clock.deadline_ms = clock.deadline_ms.saturating_add(missed_ms).min(renewed_ms);
@@ -157,28 +161,31 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Takes a deadline from the leader. It may be earlier than the one here, since the leader knows every acknowledged renewal.
-    pub(super) fn copy(&mut self, now_ms: u64, told: LeaseDeadline) {
-        let LeaseDeadline { id, renewals, remaining_ms } = told;
+    /// Stores a deadline from the leader. It may be earlier than the local one, which is safe because the leader knows
+    /// every acknowledged renewal.
+    pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
+        let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
         if renewals > self.renewals_applied {
             self.ahead.insert(id, Ahead { renewals, deadline_ms });
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // The store here is further than the leader's was.
+            // The local store has applied more than the leader's had when it sent this deadline, so only extend.
             self.extend(now_ms, id, remaining_ms);
         }
     }
 
-    /// Forgets deadlines that wait for a grant in vain, so that a store that hangs does not fill the memory.
+    /// Drops the deadlines in `ahead` that have passed, or whose grant the store has already gone past. Otherwise a
+    /// hanging store would let them fill the memory.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }
 
-    /// One message's worth of deadlines by ascending id, and the id at which the next begins.
+    /// Returns as many deadlines as fit into one message, in ascending order of id from `first_id`. Also returns the id
+    /// at which the next page begins, if there is one.
     pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
-        // One more than fits from each map, so that the first id left out is among them.
+        // Take one more than fits from each map, so that the first id of the next page is included.
         let take = ITEMS_PER_MESSAGE_MAX + 1;
         let applied = self.by_id.range(first_id..).take(take);
         let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));
@@ -191,7 +198,7 @@ impl LeaseClocks {
         (merged.into_values().take(ITEMS_PER_MESSAGE_MAX).collect(), next_id)
     }
 
-    /// Begins to keep the leader's indexes.
+    /// Builds the leader's indexes, which are maintained until [`Self::end_order`].
     pub(super) fn begin_order(&mut self) {
         self.order = Some(Order::default());
         self.reorder();
@@ -202,7 +209,8 @@ impl LeaseClocks {
         self.order = None;
     }
 
-    /// Indexes every lease as newly changed.
+    /// Rebuilds the leader's indexes. Every lease gets a new sequence number, so all deadlines are sent to the
+    /// followers again.
     fn reorder(&mut self) {
         let Some(order) = &mut self.order else { return };
         for clock in self.by_id.values_mut() {
@@ -213,19 +221,21 @@ impl LeaseClocks {
         order.by_deadline = self.by_id.iter().map(|(&id, clock)| (clock.deadline_ms, id)).collect();
     }
 
-    /// The number of the leader's newest change.
+    /// Returns the sequence number of the leader's newest change.
     pub(super) fn sequence(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.sequence)
     }
 
-    /// Counts a change that changes nothing. A quorum that acknowledges it still follows this leader.
+    /// Allocates a sequence number without changing a deadline. When a quorum acknowledges this number, the leader
+    /// knows that the quorum still follows it.
     pub(super) fn next_sequence(&mut self) -> u64 {
         let order = self.order.as_mut().expect("only a leader that has recovered serves requests");
         order.sequence += 1;
         order.sequence
     }
 
-    /// One message's worth of the deadlines that changed after a sequence number, and the number that they reach.
+    /// Returns the deadlines that changed after the sequence number `after`, as many as fit into one message. Also
+    /// returns the sequence number up to which they cover all changes.
     pub(super) fn changed_after(&self, now_ms: u64, after: u64) -> (Vec<LeaseDeadline>, u64) {
         let order = self.order.as_ref().expect("only a leader that has recovered sends deadlines");
         let mut changed = order.by_sequence.range(after + 1..);
@@ -237,7 +247,8 @@ impl LeaseClocks {
         (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
     }
 
-    /// Takes a lease whose time is over: its id and `renewals`. It comes again only after its deadline is set anew.
+    /// Returns the id and the `renewals` count of a lease whose deadline has passed. The lease is not returned again
+    /// until its deadline is set again.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
         let &(_, id) =

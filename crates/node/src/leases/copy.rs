@@ -1,7 +1,7 @@
-//! A follower's side of the replication of deadlines: how far its copy is, and what it tells a new leader.
+//! A follower's side of deadline replication: applies the leader's updates, and reports its deadlines to a new leader.
 //!
-//! Invariant: updates are taken in their order, and only if they were made for this copy. An update for an earlier process could
-//! otherwise take back a renewal that this member has acknowledged.
+//! The follower applies updates only in sequence, and only if they name its current copy. Otherwise an update that was
+//! meant for an earlier process could undo a renewal that this member has acknowledged.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};
@@ -9,42 +9,47 @@ use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, Le
 /// The position of a follower's copy in its leader's sequence of changes.
 #[derive(Debug)]
 pub(crate) struct LeaseCopy {
+    /// Identifies this copy. A new name makes the leader send all deadlines.
     name: u64,
     term: u64,
+    /// The sequence number up to which all updates have been applied.
     received: u64,
+    /// The deadlines in this copy are no earlier than the leader's were at this sequence number.
     complete: u64,
-    /// When this process started, until it has had a complete copy.
+    /// The start time of this process, or `None` once it has had a complete copy. Until then, it may have forgotten
+    /// renewals that the previous process acknowledged.
     uninformed_since_ms: Option<u64>,
 }
 
 impl LeaseCopy {
-    /// The empty copy of a process that starts. `name` is random.
+    /// Creates the empty copy of a starting process. `name` must be random.
     pub(crate) fn new(now_ms: u64, name: u64) -> Self {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// The empty copy of the first process of a member, which cannot have forgotten a renewal.
+    /// Creates the empty copy of a member's first process, which cannot have forgotten a renewal.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
 
-    /// The name that the leader is told with each reply to a heartbeat.
+    /// Returns the name of the copy, which the follower reports in each heartbeat reply.
     pub(crate) fn name(&self) -> u64 {
         self.name
     }
 
-    /// The term of the newest update that was taken.
+    /// Returns the term of the newest update that was accepted.
     pub(crate) fn term(&self) -> u64 {
         self.term
     }
 
-    /// Asks the leader for all deadlines again.
-    pub(crate) fn begin_anew(&mut self) {
+    /// Renames the copy, which makes the leader send all deadlines again.
+    pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Takes an update from the leader of the current term.
+    /// Applies an update from the leader of the current term. Returns the acknowledgement, or `None` if the update is
+    /// for a different copy.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,
@@ -73,7 +78,7 @@ impl LeaseCopy {
         Some(LeaseUpdateAck { term, copy, attempt, received: self.received, complete: self.complete, gap })
     }
 
-    /// Answers a new leader.
+    /// Returns the page of deadlines that a new leader requested.
     pub(crate) fn reply(&self, now_ms: u64, request: DeadlinesRequest, clocks: &LeaseClocks) -> DeadlinesReply {
         let DeadlinesRequest { term, first_id } = request;
         let (deadlines, next_id) = clocks.page(now_ms, first_id);

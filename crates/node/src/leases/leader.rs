@@ -1,7 +1,9 @@
-//! The leader's part: it serves requests about leases, replies when a quorum has the result, and picks the leases that end.
+//! The leader's side of the lease protocol: serves lease requests, replies once a quorum has the result, and picks the
+//! leases that expire.
 //!
-//! Invariants: nothing is served or ended before the recovery is over. A lease whose expiry is proposed is not renewed. A request
-//! waits for the store only if the log has changed its own lease, so that other sessions live through a stall of every disk.
+//! The leader serves no request and expires no lease before its recovery is complete. It does not renew a lease whose
+//! expiry it has proposed. A request waits for the store only if an unapplied entry changes that same lease, so all
+//! other leases survive even if every disk stalls.
 
 use super::LeaseClocks;
 use super::recovery::Recovery;
@@ -10,9 +12,10 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{DeadlinesReply, LeaseExpire, LeaseReply, LeaseRequest, LeaseUpdateAck};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Expiries in one entry at the most. One entry is under way at a time, so that clients' commands get their turns in between.
+/// Maximum number of expiries in one entry. Only one such entry is in flight at a time, so that clients' commands get
+/// their turn in between.
 const EXPIRIES_MAX: usize = 1_000;
-/// A lease that outlives its expiry, as under a CORRUPT alarm, is tried again after so long, ms.
+/// Delay before an expiry is proposed again if it had no effect, for example under a CORRUPT alarm, ms.
 const EXPIRY_RETRY_MS: u64 = 500;
 
 /// The process that waits for a reply.
@@ -24,36 +27,54 @@ pub(crate) struct Asker {
 
 #[derive(Debug)]
 enum Phase {
-    /// The store has not applied the entries of earlier terms.
+    /// The leader waits for its store to apply the entries of earlier terms.
     Elected,
     Recovering(Recovery),
     Serving,
 }
 
-/// The state of one term of leadership.
+/// A reply that may be sent once a quorum has acknowledged `sequence`.
+#[derive(Debug)]
+struct Unconfirmed {
+    sequence: u64,
+    asker: Asker,
+    reply: LeaseReply,
+}
+
+/// A grant or revocation of the lease `id` in the log entry at `index`. It sorts by lease first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PendingChange {
+    id: i64,
+    index: u64,
+}
+
+/// The leader's lease state for one term.
 #[derive(Debug)]
 pub(crate) struct LeaseLeader {
     term: u64,
     phase: Phase,
     streams: BTreeMap<u64, Stream>,
-    /// Requests that were not looked at.
+    /// Requests that wait for the next call of [`Self::serve`].
     arrived: Vec<(Asker, LeaseRequest)>,
-    /// Requests that wait for the store. They have a bound of their own, so that they cannot keep other leases' requests out.
+    /// Requests that wait for the store to apply a change of their lease. They have a separate limit, so that they
+    /// cannot crowd out requests for other leases.
     blocked: Vec<(Asker, LeaseRequest)>,
-    /// Replies by rising sequence number, until a quorum has that.
-    unconfirmed: VecDeque<(u64, Asker, LeaseReply)>,
-    /// Every acknowledged renewal, of earlier terms too, is at or below this sequence number.
+    /// Replies that wait for a quorum, in ascending order of sequence number.
+    unconfirmed: VecDeque<Unconfirmed>,
+    /// A sequence number that covers every acknowledged renewal, including those of earlier terms.
     promised: u64,
-    /// Grants and revocations in the log that are not applied: lease and index, and the same by index.
-    changing: BTreeSet<(i64, u64)>,
-    changing_order: VecDeque<(u64, i64)>,
-    /// The leases in the entry of expiries that is under way, and its index.
+    /// The grants and revocations that are in the log but not applied, sorted by lease.
+    changing: BTreeSet<PendingChange>,
+    /// The items of `changing` in log order.
+    changing_order: VecDeque<PendingChange>,
+    /// The leases whose expiry is proposed but not applied.
     expiring: BTreeSet<i64>,
+    /// Index of the entry with the expiries in `expiring`.
     expiring_index: u64,
 }
 
 impl LeaseLeader {
-    /// This member was elected.
+    /// Creates the state of a leader that was just elected in `term`.
     pub(crate) fn new(term: u64) -> Self {
         Self {
             term,
@@ -70,22 +91,24 @@ impl LeaseLeader {
         }
     }
 
-    /// Whether [`Self::begin_recovery`] is still to be called.
+    /// Returns whether the recovery has yet to begin.
     pub(crate) fn awaits_recovery(&self) -> bool {
         matches!(self.phase, Phase::Elected)
     }
 
-    /// The store has every lease and every member of earlier terms. `asked`: the voters that may know later deadlines.
+    /// Starts the recovery. The store must have applied all entries of earlier terms, so that it knows every lease and
+    /// member. `asked` lists the other voters, which may know later deadlines.
     pub(crate) fn begin_recovery(&mut self, own_id: u64, asked: Vec<u64>) {
+        assert!(self.awaits_recovery(), "a leader recovers only once in its term");
         self.phase = Phase::Recovering(Recovery::new(own_id, asked));
     }
 
-    /// The members whose deadlines the recovery has; `None`: none is under way.
+    /// Returns the members whose deadlines have been collected, or `None` if no recovery is in progress.
     pub(crate) fn recovered_from(&self) -> Option<&[u64]> {
         if let Phase::Recovering(recovery) = &self.phase { Some(&recovery.done) } else { None }
     }
 
-    /// Takes a page of a voter's deadlines.
+    /// Merges a page of a voter's deadlines during the recovery.
     pub(crate) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if let Phase::Recovering(recovery) = &mut self.phase
             && reply.term == self.term
@@ -94,19 +117,21 @@ impl LeaseLeader {
         }
     }
 
-    /// Whether the recovery is over.
+    /// Returns whether the recovery is complete.
     pub(crate) fn is_serving(&self) -> bool {
         matches!(self.phase, Phase::Serving)
     }
 
-    /// Ends the recovery.
+    /// Ends the recovery and starts to serve requests.
     pub(crate) fn begin_serving(&mut self, clocks: &mut LeaseClocks) {
+        assert!(!self.is_serving(), "sequence numbers must not restart within a term");
         clocks.begin_order();
         self.promised = clocks.sequence();
         self.phase = Phase::Serving;
     }
 
-    /// A follower names its copy. Another name than before means that it has nothing.
+    /// Records the name of a follower's copy. A new name means that the follower needs all deadlines, so its stream
+    /// restarts.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
@@ -118,47 +143,52 @@ impl LeaseLeader {
         self.streams.retain(|&id, _| is_member(id));
     }
 
-    /// Takes a follower's acknowledgement.
+    /// Records a follower's acknowledgement.
     pub(crate) fn hear_ack(&mut self, from: u64, ack: LeaseUpdateAck, clocks: &LeaseClocks) {
         if let Some(stream) = self.streams.get_mut(&from).filter(|_| ack.term == self.term) {
             stream.acknowledged(ack, clocks.sequence());
         }
     }
 
-    /// Queues requests up to a bound. Their senders repeat the others.
+    /// Queues requests up to the limit `max` and drops the rest. Their senders retry the dropped requests.
     pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
         let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
         self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
     }
 
-    /// The entry at `index` grants or revokes this lease.
+    /// Records that the entry at `index` grants or revokes the lease `id`.
     pub(crate) fn proposed_change(&mut self, index: u64, id: i64) {
-        self.changing.insert((id, index));
-        self.changing_order.push_back((index, id));
+        let change = PendingChange { id, index };
+        self.changing.insert(change);
+        self.changing_order.push_back(change);
     }
 
-    /// The store has applied the log up to `index`, and the clocks have followed.
+    /// Records that the store has applied the log up to `index`. The caller must have updated `clocks` first.
     pub(crate) fn applied(&mut self, now_ms: u64, index: u64, clocks: &mut LeaseClocks) {
-        while let Some(&(changed, id)) = self.changing_order.front()
-            && changed <= index
+        while let Some(&change) = self.changing_order.front()
+            && change.index <= index
         {
             self.changing_order.pop_front();
-            self.changing.remove(&(id, changed));
+            self.changing.remove(&change);
         }
+
+        // A lease that still exists has survived its expiry. Extending it schedules another attempt.
         if self.expiring_index <= index {
             for id in std::mem::take(&mut self.expiring) {
                 clocks.extend(now_ms, id, EXPIRY_RETRY_MS);
             }
         }
+
         self.arrived.append(&mut self.blocked);
     }
 
-    /// Whether the store's progress would let something go on at once.
+    /// Returns whether requests or further expiries wait for the store to apply more entries.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }
 
-    /// Serves the requests that can be served, and keeps up to `max` of the others. `commit`: no member has applied more than this.
+    /// Serves the queued requests. Requests that must wait for the store are kept, up to `max` of them. `commit` is the
+    /// commit index, beyond which no member has applied entries.
     pub(crate) fn serve(&mut self, now_ms: u64, commit: u64, max: usize, clocks: &mut LeaseClocks) {
         if !self.is_serving() {
             return;
@@ -166,8 +196,10 @@ impl LeaseLeader {
 
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
-            // Another member may have told a client of a committed change already. An uncommitted change comes after this.
-            let is_changed = self.changing.range((id, 0)..=(id, commit)).next().is_some();
+            // Wait for a committed change of this lease, because another member may already have reported it to a
+            // client. An uncommitted change is ordered after this request.
+            let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
+            let is_changed = self.changing.range(committed).next().is_some();
             if is_changed || (renews && self.expiring.contains(&id)) {
                 if self.blocked.len() < max {
                     self.blocked.push((asker, request));
@@ -176,11 +208,12 @@ impl LeaseLeader {
             }
 
             let remaining_ms = if renews { clocks.renew(now_ms, id) } else { clocks.remaining_ms(now_ms, id) };
-            self.unconfirmed.push_back((clocks.next_sequence(), asker, LeaseReply { ticket, remaining_ms }));
+            let reply = LeaseReply { ticket, remaining_ms };
+            self.unconfirmed.push_back(Unconfirmed { sequence: clocks.next_sequence(), asker, reply });
         }
     }
 
-    /// The messages to send now, with their receivers.
+    /// Returns the messages that are due, each with its receiver.
     pub(crate) fn messages(&mut self, now_ms: u64, tick: u64, is_tick: bool, clocks: &LeaseClocks) -> Vec<(u64, Kind)> {
         match &mut self.phase {
             Phase::Elected => Vec::new(),
@@ -188,7 +221,7 @@ impl LeaseLeader {
                 recovery.requests(self.term, tick).map(|(to, request)| (to, Kind::DeadlinesRequest(request))).collect()
             }
             Phase::Serving => {
-                let awaited = self.unconfirmed.back().map_or(0, |(sequence, ..)| *sequence);
+                let awaited = self.unconfirmed.back().map_or(0, |newest| newest.sequence);
                 let updates = self.streams.iter_mut().filter_map(|(&to, stream)| {
                     Some((to, Kind::LeaseUpdate(stream.next(now_ms, self.term, clocks, awaited, is_tick)?)))
                 });
@@ -197,31 +230,33 @@ impl LeaseLeader {
         }
     }
 
-    /// The followers whose copies have this sequence number.
+    /// Returns the followers whose copies are complete up to `sequence`.
     fn holders(&self, sequence: u64) -> impl Iterator<Item = u64> {
         self.streams.iter().filter(move |(_, stream)| stream.complete >= sequence).map(|(&id, _)| id)
     }
 
-    /// Takes the replies that a quorum has confirmed. `is_quorum`: whether these followers and the leader are one.
+    /// Removes and returns the replies that a quorum has confirmed. `is_quorum` checks whether the given followers and
+    /// the leader form a quorum.
     pub(crate) fn take_confirmed(
         &mut self,
         is_quorum: impl Fn(&mut dyn Iterator<Item = u64>) -> bool,
     ) -> BTreeMap<Asker, Vec<LeaseReply>> {
-        let count = self.unconfirmed.partition_point(|(sequence, ..)| is_quorum(&mut self.holders(*sequence)));
+        let count = self.unconfirmed.partition_point(|waiting| is_quorum(&mut self.holders(waiting.sequence)));
         let mut replies: BTreeMap<Asker, Vec<LeaseReply>> = BTreeMap::new();
-        for (sequence, asker, reply) in self.unconfirmed.drain(..count) {
+        for Unconfirmed { sequence, asker, reply } in self.unconfirmed.drain(..count) {
             self.promised = sequence;
             replies.entry(asker).or_default().push(reply);
         }
         replies
     }
 
-    /// Whether a quorum of the present voters holds every acknowledged renewal.
+    /// Returns whether a quorum of the current voters has every acknowledged renewal.
     pub(crate) fn is_replicated(&self, is_quorum: impl Fn(&mut dyn Iterator<Item = u64>) -> bool) -> bool {
         self.is_serving() && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
     }
 
-    /// Takes leases whose time is over, for the entry that will have this index.
+    /// Returns the expiries of the leases that are due, which the caller must propose as the entry at `index`. Returns
+    /// none while earlier expiries are in flight.
     pub(crate) fn take_expiries(&mut self, now_ms: u64, index: u64, clocks: &mut LeaseClocks) -> Vec<LeaseExpire> {
         if !self.expiring.is_empty() {
             return Vec::new();

@@ -1,14 +1,16 @@
-//! A new leader collects the deadlines of a quorum, page by page, and keeps the latest of each lease.
+//! Recovery after an election: the new leader collects the deadlines of a quorum, page by page, and keeps the latest
+//! deadline of each lease.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest};
 use std::collections::BTreeMap;
 
-/// Ticks before a request is repeated, at first and at the most. The pause doubles, since a reply may be large and the line slow.
+/// The first and the longest pause before a request is repeated, in ticks. The pause doubles each time (exponential
+/// backoff), because a reply may be large and the network slow.
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_MAX: u64 = 16;
 
-/// The next page that is wanted of one voter.
+/// The next page to request from one voter.
 #[derive(Debug)]
 struct Wanted {
     first_id: i64,
@@ -22,21 +24,21 @@ impl Wanted {
     }
 }
 
-/// The collection under way.
+/// The state of a recovery in progress.
 #[derive(Debug)]
 pub(super) struct Recovery {
     wanted: BTreeMap<u64, Wanted>,
-    /// The members whose deadlines are all here, the leader among them.
+    /// The members whose deadlines have all been merged, including the leader.
     pub(super) done: Vec<u64>,
 }
 
 impl Recovery {
-    /// Begins with the leader's own deadlines.
+    /// Starts a recovery. The leader already has its own deadlines, so it counts as done.
     pub(super) fn new(own_id: u64, other_voters: Vec<u64>) -> Self {
         Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
     }
 
-    /// The requests to send at this tick, with their receivers.
+    /// Returns the requests that are due at this tick, each with its receiver.
     pub(super) fn requests(&mut self, term: u64, tick: u64) -> impl Iterator<Item = (u64, DeadlinesRequest)> {
         self.wanted.iter_mut().filter(move |(_, wanted)| wanted.ask_tick <= tick).map(move |(&to, wanted)| {
             wanted.ask_tick = tick + wanted.pause_ticks;
@@ -45,7 +47,7 @@ impl Recovery {
         })
     }
 
-    /// Takes a page, if it is the one that is wanted.
+    /// Merges a page of a voter's deadlines, if it is the page that was requested.
     pub(super) fn take(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if self.wanted.get(&from).is_none_or(|wanted| wanted.first_id != reply.first_id) {
             return;
@@ -54,6 +56,7 @@ impl Recovery {
         for deadline in reply.deadlines {
             clocks.extend(now_ms, deadline.id, deadline.remaining_ms);
         }
+        // The voter restarted and may have forgotten renewals. Assume that every lease was renewed when it started.
         if let Some(ago_ms) = reply.uninformed_ms {
             clocks.assume_renewed(now_ms, ago_ms);
         }

@@ -1,6 +1,7 @@
-//! Renewals and questions of this member's own callers, until the leader has answered them.
+//! Tracks the lease renewals and TTL queries of local callers until the leader answers them.
 //!
-//! A request does no harm when it is served twice, so it is simply sent again. Invariant: each ticket gets one reply or refusal.
+//! Serving a request twice does no harm, so an unanswered request is simply sent again. Each ticket gets exactly one
+//! reply or refusal.
 
 use quorate_proto::quoratepb::LeaseRequest;
 use std::collections::BTreeMap;
@@ -8,36 +9,38 @@ use std::collections::BTreeMap;
 struct Open {
     request: LeaseRequest,
     since_ms: u64,
-    /// When it went to the leader, in ticks.
+    /// The tick at which the request was sent to the leader, or `None` if it is still to be sent.
     sent: Option<u64>,
 }
 
-/// The requests without a reply.
+/// The lease requests that have no reply yet.
 #[derive(Default)]
 pub(crate) struct LeaseCallers {
     open: BTreeMap<u64, Open>,
     has_unsent: bool,
-    /// The lowest ticket that may be unsent, so that a turn need not look at all others.
+    /// The lowest ticket that may be unsent. It saves `take_unsent` from scanning all open requests.
     first_unsent: u64,
 }
 
 impl LeaseCallers {
-    /// Queues a request; `false` when there are `max` already.
+    /// Queues a request. Returns `false` if `max` requests are open already.
     pub(crate) fn add(&mut self, now_ms: u64, request: LeaseRequest, max: usize) -> bool {
         if self.open.len() >= max {
             return false;
         }
+
         self.first_unsent = if self.has_unsent { self.first_unsent.min(request.ticket) } else { request.ticket };
         self.has_unsent = true;
         self.open.insert(request.ticket, Open { request, since_ms: now_ms, sent: None });
         true
     }
 
-    /// Takes the requests that go to the leader now.
+    /// Returns the unsent requests and marks them as sent at `tick`.
     pub(crate) fn take_unsent(&mut self, tick: u64) -> Vec<LeaseRequest> {
         if !std::mem::take(&mut self.has_unsent) {
             return Vec::new();
         }
+
         let unsent = self.open.range_mut(self.first_unsent..).filter(|(_, open)| open.sent.is_none());
         let requests = unsent.map(|(_, open)| {
             open.sent = Some(tick);
@@ -46,7 +49,7 @@ impl LeaseCallers {
         requests.collect()
     }
 
-    /// Sends again what was sent at this tick or before.
+    /// Marks the requests that were sent at `up_to_tick` or earlier as unsent, so that they are sent again.
     pub(crate) fn resend(&mut self, up_to_tick: u64) {
         for open in self.open.values_mut() {
             self.has_unsent |= open.sent.take_if(|sent| *sent <= up_to_tick).is_some();
@@ -54,7 +57,7 @@ impl LeaseCallers {
         self.first_unsent = 0;
     }
 
-    /// Closes a request; `false` when it was closed before.
+    /// Closes a request. Returns `false` if it was not open.
     pub(crate) fn close(&mut self, ticket: u64) -> bool {
         self.open.remove(&ticket).is_some()
     }

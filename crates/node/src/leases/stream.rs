@@ -1,32 +1,35 @@
-//! The leader's side of one follower's copy of the deadlines: go-back-N over the sequence of changes.
+//! The leader's stream of deadline updates to one follower. It uses go-back-N over the sequence of deadline changes.
 //!
-//! Nothing is kept for a resend, since the leader's table has the newest change of every lease.
+//! The stream needs no retransmission buffer, because the leader's table has the newest change of every lease.
 
 use super::{ITEMS_PER_MESSAGE_MAX, LeaseClocks};
 use quorate_proto::quoratepb::{LeaseUpdate, LeaseUpdateAck};
 
-/// Changes that may be on their way to a follower before the leader waits for its acknowledgement.
+/// Number of unacknowledged changes at which the leader stops sending to a follower.
 const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 
-/// The updates that one follower was sent and has acknowledged.
+/// The sequence numbers that the leader has sent to one follower, and that the follower has acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
+    /// The name of the follower's copy.
     pub(super) copy: u64,
+    /// How often the leader has gone back to resend. It ensures that the leader goes back only once for each gap.
     attempt: u64,
     sent: u64,
     received: u64,
+    /// The follower's deadlines are no earlier than the leader's were at this sequence number.
     pub(super) complete: u64,
-    /// The follower lacks more than the newest changes, so the next update does not wait for a tick.
+    /// Whether the follower is catching up. If so, the next update does not wait for a tick.
     is_behind: bool,
 }
 
 impl Stream {
-    /// The stream for a copy that has nothing.
+    /// Creates the stream for an empty copy.
     pub(super) fn new(copy: u64) -> Self {
         Self { copy, is_behind: true, ..Self::default() }
     }
 
-    /// The update to send now, if any. `awaited`: the sequence number that callers wait for.
+    /// Returns the next update to send, if any. `awaited` is the highest sequence number that a caller waits for.
     pub(super) fn next(
         &mut self,
         now_ms: u64,
@@ -35,23 +38,26 @@ impl Stream {
         awaited: u64,
         is_tick: bool,
     ) -> Option<LeaseUpdate> {
-        let (after, newest) = (self.sent, clocks.sequence());
+        let after = self.sent;
+        let newest = clocks.sequence();
         let is_wanted = after < newest && (after < awaited || self.is_behind || is_tick);
         let (deadlines, through) = if is_wanted && after - self.received < WINDOW {
             clocks.changed_after(now_ms, after)
         } else if is_tick && self.complete < after {
-            // An empty update finds out whether an earlier one, or its acknowledgement, was lost.
+            // An empty update reveals whether an earlier update or its acknowledgement was lost.
             (Vec::new(), after)
         } else {
             return None;
         };
 
         let more = through < newest;
-        (self.sent, self.is_behind) = (through, more);
+        self.sent = through;
+        self.is_behind = more;
         Some(LeaseUpdate { term, copy: self.copy, attempt: self.attempt, after, through, more, deadlines })
     }
 
-    /// Takes the follower's acknowledgement.
+    /// Records the follower's acknowledgement. If it reports a gap, the stream goes back to the last change that the
+    /// follower received.
     pub(super) fn acknowledged(&mut self, ack: LeaseUpdateAck, newest: u64) {
         if ack.copy != self.copy || ack.received.max(ack.complete) > newest {
             return;
@@ -62,7 +68,8 @@ impl Stream {
         self.sent = self.sent.max(self.received);
         if ack.gap && ack.attempt == self.attempt {
             self.attempt += 1;
-            (self.sent, self.is_behind) = (self.received, true);
+            self.sent = self.received;
+            self.is_behind = true;
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Clients' commands on their way into the log: gathered into batches by who leads, passed on by who does not.
+//! Moves clients' commands into the log. A leader gathers them into batches (group commit), and a follower forwards
+//! them to the leader.
 //!
-//! Owns when a batch begins. What waits, and for whom, is [`crate::proposals`]'s.
+//! This module decides when a batch begins. The queues are in [`crate::proposals`].
 
-use super::{Node, Role};
+use super::{Batch, Node, Role};
 use crate::api::{Effect, Refusal};
 use crate::proposals::ForwardVerdict;
 use prost::Message as _;
@@ -11,11 +12,12 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 
-/// A leader's batches that are not durable here: while so many are, commands gather for the next one.
+/// Maximum number of a leader's batches that are not yet durable on its own disk. At this limit, commands gather for
+/// the next batch.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
-/// While a leader's newest batch is not committed, the next one begins only after so long, ms. Within a machine room a
-/// batch is committed sooner: then commands gather meanwhile, and each sync and message serves more of them. Where it
-/// takes longer, batches overlap.
+/// How long a leader delays the next batch while its newest batch is uncommitted, ms. Within a data center a batch
+/// commits sooner, so commands gather until the commit, and each fsync and message serves more of them. On slower
+/// networks, batches overlap.
 const OVERLAP_AFTER_MS: u64 = 2;
 
 impl Node {
@@ -31,7 +33,7 @@ impl Node {
         }
     }
 
-    /// Into the log when this member leads, else to the leader.
+    /// Appends waiting commands to the log if this member leads, and otherwise forwards them to the leader.
     pub(super) fn move_commands(&mut self, now_ms: u64) {
         if !self.role.leads {
             if self.role.leader != 0 && self.role.leader != self.config.id {
@@ -42,6 +44,7 @@ impl Node {
             }
             return;
         }
+
         if !self.may_begin_batch(now_ms) {
             return;
         }
@@ -55,18 +58,21 @@ impl Node {
                 return;
             }
 
-            self.newest_batch = (self.consensus.last_index(), now_ms);
+            let index = self.consensus.last_index();
+            self.newest_batch = Batch { index, proposed_ms: now_ms };
             if let Some(leader) = &mut self.leases.leader {
-                changed_leases.into_iter().for_each(|id| leader.proposed_change(self.newest_batch.0, id));
+                changed_leases.into_iter().for_each(|id| leader.proposed_change(index, id));
             }
-            self.proposals.proposed(count, self.newest_batch.0, self.consensus.term());
-            self.batches_unpersisted.push_back(self.newest_batch.0);
+            self.proposals.proposed(count, index, self.consensus.term());
+            self.batches_unpersisted.push_back(index);
         }
     }
 
-    /// How many of the oldest commands make the next entry, and which leases they grant or revoke.
+    /// Chooses the commands for the next entry and stamps the v2 changes among them with the leader's clock. Returns
+    /// the number of commands, and the ids of the leases that they grant or revoke.
     fn prepare_batch(&mut self, now_ms: u64) -> (usize, Vec<i64>) {
-        let (mut count, mut changed_leases) = (0, Vec::new());
+        let mut count = 0;
+        let mut changed_leases = Vec::new();
         for command in self.proposals.next_batch(self.config.entry_bytes_max) {
             let is_ready = match &mut command.operation {
                 Some(Operation::V2Change(change)) => self.v2_clock.stamp(now_ms, self.feature_level, change),
@@ -87,7 +93,8 @@ impl Node {
         (count, changed_leases)
     }
 
-    /// Writes an entry of the leader's own commands at once, ahead of those that wait. `false`: it cannot propose now.
+    /// Appends an entry with the leader's own commands at once, ahead of the waiting commands. Returns `false` if this
+    /// member does not lead or is transferring leadership.
     pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
         let command = |operation| Command { id: 0, operation: Some(operation), caller: None, allowance: None };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
@@ -95,8 +102,8 @@ impl Node {
     }
 
     fn may_begin_batch(&self, now_ms: u64) -> bool {
-        let (index, since_ms) = self.newest_batch;
-        self.consensus.commit() >= index || now_ms >= since_ms + OVERLAP_AFTER_MS
+        let Batch { index, proposed_ms } = self.newest_batch;
+        self.consensus.commit() >= index || now_ms >= proposed_ms + OVERLAP_AFTER_MS
     }
 
     pub(super) fn hear_forward(&mut self, now_ms: u64, from: u64, mut forward: Forward) {

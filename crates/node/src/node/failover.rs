@@ -1,36 +1,51 @@
-//! Members that are gone: what a connection that is refused proves, and who asks for votes when.
+//! Fast failover: starts an election without waiting for the election timeout.
 //!
-//! Owns the order in which the followers of a dead leader campaign, and members that just started, and what is answered to
-//! the first one when the leader is merely silent. Invariant: the leader is forgotten only when nobody listens at its address any more, or when it was
-//! silent for an election timeout; its next message undoes it.
+//! A refused connection proves that the leader's process is gone. Its followers then campaign in the order of their
+//! ids, which avoids split votes. Members that have just started use the same order. If the leader is only silent, a
+//! follower keeps an early pre-vote request and answers it when its own election timeout ends.
+//!
+//! A follower forgets its leader only if the leader's address refuses connections, or if the leader was silent for an
+//! election timeout. The next message from the leader restores it.
 
 use super::Node;
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeSet;
 
-/// A pre-vote request that was ignored for the sake of a leader counts so many ticks, should that leader turn out gone.
+/// Ticks for which a follower keeps a pre-vote request that it ignored because it had a leader. If the leader turns out
+/// to be gone within this time, the follower answers the request.
 const PRE_VOTE_KEPT_TICKS: u64 = 2;
 
-/// A member that starts gives a leader so many ticks to make itself heard: its connection, and a heartbeat.
+/// Ticks that a starting member waits for an existing leader to connect and send a heartbeat.
 const EARLY_ELECTION_TICKS: u64 = 2;
 
-/// What is known of members that are gone.
+/// The state of the fast failover.
 #[derive(Default)]
 pub(super) struct Failover {
-    /// Nobody listens there.
+    /// Members whose address refuses connections.
     pub(super) gone: BTreeSet<u64>,
-    /// The leader is gone: ask for pre-votes in so many ticks, again and again until an election begins.
+    /// Ticks until this member asks for pre-votes, if it has no leader. It repeats the request until an election
+    /// begins.
     pub(super) campaign_in_ticks: Option<u64>,
-    /// The newest pre-vote request: tick, sender, request.
-    pub(super) pre_vote: Option<(u64, u64, RaftMessage)>,
+    /// The newest pre-vote request that arrived while this member had a leader.
+    pub(super) pre_vote: Option<PreVoteRequest>,
+}
+
+/// A pre-vote request that is kept to be answered later.
+pub(super) struct PreVoteRequest {
+    /// The tick at which the request arrived.
+    pub(super) tick: u64,
+    pub(super) from: u64,
+    pub(super) message: RaftMessage,
 }
 
 impl Node {
+    /// Handles a broken connection to `peer`. Starts a failover if `peer` is the leader and refuses new connections.
     pub(super) fn lose(&mut self, peer: u64, refused: bool) {
         self.consensus.report_unreachable(peer);
         if peer == self.role.leader {
             self.leases.callers.resend(u64::MAX);
         }
+
         if !refused {
             return;
         }
@@ -38,13 +53,15 @@ impl Node {
         if self.consensus.leader() != peer || self.consensus.is_leader() {
             return;
         }
+
         self.consensus.forget_leader();
-        // Another follower may have noticed before, and was ignored for the sake of the leader: it goes first.
+        // Another follower may have noticed the loss first, and this member ignored its pre-vote request because it
+        // still had a leader. In that case the other follower goes first.
         let rank = self.failover_rank();
-        if let Some((tick, from, request)) = self.failover.pre_vote.take()
+        if let Some(PreVoteRequest { tick, from, message }) = self.failover.pre_vote.take()
             && self.ticks <= tick + PRE_VOTE_KEPT_TICKS
         {
-            self.consensus.step(from, request);
+            self.consensus.step(from, message);
             self.failover.campaign_in_ticks = Some(rank + 1);
         } else if rank == 0 {
             self.campaign_and_repeat();
@@ -53,37 +70,44 @@ impl Node {
         }
     }
 
-    /// Time passes in consensus. Members' clocks tick at different moments, so that the first one to ask for a vote may
-    /// ask a moment before the others' promise to the silent leader ends: it is answered then, and has no rival here.
+    /// Advances Raft by one tick.
+    ///
+    /// Members tick at different moments, so the first pre-vote request may arrive just before this member's election
+    /// timeout ends, while Raft still ignores such requests. This member answers the request when its timeout ends, and
+    /// does not campaign against the sender.
     pub(super) fn tick_consensus(&mut self) {
-        // The time that its own disk takes for a vote does not count against the election, as in etcd.
+        // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
         if self.consensus.has_voted() && !self.writes.is_empty() {
             return;
         }
 
         let ticks = self.ticks;
         let is_ending = self.consensus.is_promise_ending();
-        let asked = self.failover.pre_vote.take_if(|(tick, ..)| is_ending && ticks <= *tick + PRE_VOTE_KEPT_TICKS);
+        let asked = self.failover.pre_vote.take_if(|request| is_ending && ticks <= request.tick + PRE_VOTE_KEPT_TICKS);
         let transferee = self.consensus.transferee();
         self.consensus.tick(asked.is_some());
         if let Some(to) = transferee {
             self.extend_transfer(to);
         }
-        if let Some((_, from, request)) = asked {
-            // What clients ask meanwhile waits here for the new leader, instead of getting lost with the old one.
+
+        if let Some(PreVoteRequest { from, message, .. }) = asked {
+            // Once the leader is forgotten, client requests wait for the new leader instead of being forwarded to the
+            // old one and lost.
             self.consensus.forget_leader();
-            self.consensus.step(from, request);
+            self.consensus.step(from, message);
         }
     }
 
-    /// How many voters that are there come before this one.
+    /// Returns this member's place in the order of campaigns: the number of voters that have a lower id and are not
+    /// gone.
     fn failover_rank(&self) -> u64 {
         let before = |&voter: &u64| voter < self.config.id && !self.failover.gone.contains(&voter);
         self.consensus.other_voters().into_iter().filter(before).count() as u64
     }
 
-    /// Pre-votes change no term, so they may be repeated quickly. A real election is left to raft's timeouts: it takes two syncs,
-    /// and each new campaign would begin it again.
+    /// Counts down to the next campaign, once per tick. Pre-votes do not change the term, so they can be repeated
+    /// quickly. Once a real election has begun, Raft's timeouts take over: an election takes two fsyncs, and each new
+    /// campaign would restart it.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
             Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,
@@ -93,8 +117,9 @@ impl Node {
         }
     }
 
-    /// A member that just started has promised nothing to a leader. If there is one all the same, its followers ignore the
-    /// question for votes, and its heartbeat ends the asking.
+    /// Schedules a campaign shortly after start-up, which is safe because a new process has promised nothing to a
+    /// leader. If a leader exists, its followers ignore the pre-vote request, and its heartbeat cancels further
+    /// campaigns.
     pub(super) fn begin_early_election(&mut self) {
         if self.config.early_election {
             self.failover.campaign_in_ticks = Some(EARLY_ELECTION_TICKS + self.failover_rank());
@@ -106,8 +131,11 @@ impl Node {
         self.campaign_later();
     }
 
-    /// Asks for votes after a round of the others' attempts, unless somebody leads by then. Who led until somebody else had a
-    /// higher term does so, too: the other one may lack what only this one has in its log, and would never win.
+    /// Schedules a campaign for after every other voter has had its turn. The campaign is cancelled if a leader appears
+    /// first.
+    ///
+    /// A leader that was deposed by a higher term also calls this. The member with the higher term may lack entries
+    /// that only the deposed leader has, and could then never win.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());

@@ -1,7 +1,8 @@
-//! Handing leadership over: on request, or because the leader's disk or store hangs.
+//! Transfers leadership, either on request or because the leader's disk or store hangs.
 //!
-//! A leader goes on sending heartbeats while either hangs, so no election would relieve it. Invariant: it then hands over only to a
-//! voter that has written and applied an entry from after the stall began. If all disks hang, the leader stays and renews leases.
+//! A leader with a hanging disk or store keeps sending heartbeats, so no election would replace it. Instead, the leader
+//! appends an empty probe entry. It hands over only to a voter that has written and applied this entry, and so has made
+//! progress since the stall began. If all disks hang, the leader stays and keeps renewing leases.
 
 use super::Node;
 use bytes::Bytes;
@@ -9,64 +10,70 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Election timeouts that a transfer gets beyond the first one, while the successor catches up and in all.
+/// How many extra election timeouts a transfer gets while the successor is catching up.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
+/// How many extra election timeouts a transfer gets in total.
 const EXTENSIONS_MAX: u32 = 3;
 
-/// What is remembered between ticks.
+/// The state of stall detection and of the current leadership transfer.
 #[derive(Default)]
 pub(super) struct Handover {
-    /// The number of the newest durable write while more is to be written.
+    /// Tracks the number of the newest durable write while writes are pending.
     disk: Progress,
-    /// The last applied index while more is to be applied.
+    /// Tracks the applied index while entries wait to be applied.
     store: Progress,
-    /// For how many ticks the slower of the two has not moved.
+    /// Ticks for which the disk or the store has made no progress, whichever is longer.
     stalled_ticks: u64,
     /// The followers' newest replies to heartbeats.
     followers: BTreeMap<u64, Follower>,
     probe: Option<Probe>,
-    /// How often the transfer under way was extended.
+    /// How often the current leadership transfer has been extended.
     extensions: u32,
 }
 
 #[derive(Clone, Copy)]
 struct Follower {
-    /// `None`: a release up to 0.2.0, which tells nothing about its store.
+    /// The follower's report, or `None` if it runs release 0.2.0 or older, which sends no reports.
     report: Option<MemberReport>,
     tick: u64,
 }
 
-/// An empty entry that a stalled leader wrote to see who can apply it.
+/// An empty entry that a stalled leader appended to find out which followers can still apply entries.
 #[derive(Clone, Copy)]
 struct Probe {
     index: u64,
     tick: u64,
+    /// Whether this probe has already led to a transfer.
     is_used: bool,
 }
 
-/// Something that should change, and since which tick it did not.
+/// Detects that a counter has stopped advancing.
 #[derive(Default)]
-struct Progress(Option<(u64, u64)>);
+struct Progress {
+    value: Option<u64>,
+    /// The tick at which `value` last changed.
+    since_tick: u64,
+}
 
 impl Progress {
-    /// Takes the present value, `None` when there is nothing to wait for; answers for how many ticks it was the same.
-    fn look(&mut self, value: Option<u64>, tick: u64) -> u64 {
-        self.0 = value.map(|value| match self.0 {
-            Some((known, since)) if known == value => (known, since),
-            _ => (value, tick),
-        });
-        self.0.map_or(0, |(_, since)| tick - since)
+    /// Records the counter's current value, and returns for how many ticks it has not changed. `value` is `None` if no
+    /// work is pending, which never counts as a stall.
+    fn observe(&mut self, value: Option<u64>, tick: u64) -> u64 {
+        if value != self.value {
+            *self = Self { value, since_tick: tick };
+        }
+        if value.is_some() { tick - self.since_tick } else { 0 }
     }
 }
 
 impl Handover {
-    /// The leader or the term has changed.
+    /// Forgets the followers' replies and the probe after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.followers.clear();
         self.probe = None;
     }
 
-    /// A follower has replied to a heartbeat.
+    /// Records a follower's reply to a heartbeat.
     pub(super) fn hear(&mut self, from: u64, report: Option<MemberReport>, tick: u64) {
         self.followers.insert(from, Follower { report, tick });
     }
@@ -81,13 +88,13 @@ impl Node {
         self.handover.stalled_ticks >= self.config.election_ticks as u64
     }
 
-    /// What this member tells its leader about itself.
+    /// Returns the report that this member attaches to its heartbeat replies.
     pub(super) fn report(&self) -> MemberReport {
         let stalled = self.is_stalled() || self.is_store_broken();
         MemberReport { applied: self.applied, stalled, lease_copy: self.leases.copy.name() }
     }
 
-    /// Whether a follower has replied within so many election timeouts.
+    /// Returns whether a follower has replied within the last `timeouts` election timeouts.
     pub(super) fn is_heard(&self, id: u64, timeouts: u64) -> bool {
         let ticks = timeouts * self.config.election_ticks as u64;
         let is_recent = |follower: &Follower| self.ticks < follower.tick + ticks;
@@ -98,7 +105,7 @@ impl Node {
         !self.handover.report_of(id).is_some_and(|report| report.stalled)
     }
 
-    /// The voter that could serve soonest, among those that `is_fit` accepts.
+    /// Returns the voter that could serve soonest, among the voters that are not stalled and that `is_fit` accepts.
     fn best_successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let candidates = self.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
@@ -107,7 +114,7 @@ impl Node {
         })
     }
 
-    /// Hands leadership to a voter, unless that one is stalled; 0: to the best one.
+    /// Transfers leadership to the voter `to`, unless that voter is stalled. If `to` is 0, chooses the best successor.
     pub(super) fn transfer_leader(&mut self, to: u64) {
         if let Some(to) = self.best_successor(|id| to == 0 || id == to) {
             self.handover.extensions = 0;
@@ -115,32 +122,39 @@ impl Node {
         }
     }
 
-    /// Raft gives a transfer up after one election timeout, which a slow successor needs just to catch up. One that has caught up is
-    /// syncing its vote: another entry now would let it depose this leader without being able to win.
+    /// Restarts a transfer that Raft has aborted, if the successor is still likely to take over.
+    ///
+    /// Raft aborts a transfer after one election timeout, but a slow successor may need that long just to catch up. A
+    /// successor that has caught up is syncing its vote. If the leader appended another entry at that point, the
+    /// successor would depose the leader but could not win the election.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // A candidate is silent until its vote is durable, which may take the end of one sync and another.
+        // A candidate is silent until its vote is durable. It may have to wait for a running fsync and then for its
+        // own.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
+
         if is_given_up && self.handover.extensions < extensions_max && is_coming {
             self.handover.extensions += 1;
             self.consensus.transfer_leader(to);
         }
     }
 
-    /// Each tick: looks at disk and store. A leader whose sync or entry takes longer than an election timeout hands over.
+    /// Checks the progress of the disk and the store, once per tick. A leader hands over if an fsync or the application
+    /// of an entry takes longer than an election timeout.
     pub(super) fn hand_over_when_stalled(&mut self) {
         let writing = (!self.writes.is_empty()).then_some(self.write_persisted);
         let applying = (self.applied < self.consensus.handed_out()).then_some(self.applied);
         let Handover { disk, store, stalled_ticks, .. } = &mut self.handover;
-        *stalled_ticks = disk.look(writing, self.ticks).max(store.look(applying, self.ticks));
+        *stalled_ticks = disk.observe(writing, self.ticks).max(store.observe(applying, self.ticks));
         if !self.is_stalled() {
             self.handover.probe = None;
             return;
         }
 
-        // A successor that applied an old probe may hang by now. While a probe is not committed, another would prove nothing.
+        // Replace an old probe, because a follower that applied it may have stalled since. Keep an uncommitted probe,
+        // because a second one would prove nothing.
         let age_max = 4 * self.config.election_ticks as u64;
         let commit = self.consensus.commit();
         self.handover.probe.take_if(|probe| self.ticks >= probe.tick + age_max && commit >= probe.index);
@@ -148,6 +162,8 @@ impl Node {
             self.handover.probe = Some(Probe { index: self.consensus.last_index(), tick: self.ticks, is_used: false });
         }
 
+        // Hand over to a follower that has applied the probe. Old releases report no applied index, so for them it is
+        // enough to have the probe in the log.
         let Some(probe) = self.handover.probe.filter(|probe| !probe.is_used) else { return };
         let has_applied = |id: u64| match self.handover.followers.get(&id) {
             Some(Follower { report: Some(report), .. }) => report.applied >= probe.index,

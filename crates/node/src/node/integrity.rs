@@ -1,9 +1,11 @@
-//! A store that is not to be trusted: how the members find out, and how the one gets another store from the others.
+//! Detects a store that cannot be trusted, and replaces it with another member's store.
 //!
-//! Owns the intervals of the rounds of digests, the alarm that a member raises over itself, and the asking for a repair.
-//! Does not own the verdict ([`quorate_store`]'s, from the log) nor the holding back of entries ([`crate::held`], at the
-//! store). Raft's log is not concerned: a member whose store is broken goes on voting and acknowledging entries, so that
-//! a repair takes nothing from the quorum. Invariant: the store is replaced only by one that has applied at least as much.
+//! The leader periodically starts a round in which all members report a digest of their state through the log.
+//! [`quorate_store`] compares the digests. A member with a broken store raises a CORRUPT alarm for itself and asks the
+//! other members for a copy of their store. Until the copy arrives, [`crate::apply`] holds back the committed entries.
+//!
+//! The repair does not involve Raft's log. The member keeps voting and acknowledging entries, so the quorum is not
+//! weakened. A store is replaced only by a store that has applied at least as many entries.
 
 use super::Node;
 use super::record_repair::RecordRepair;
@@ -16,90 +18,92 @@ use quorate_proto::quoratepb::{DigestCheck, DigestReport, RaftMessage, RepairReq
 use quorate_store::auth::cluster_caller;
 use std::collections::BTreeMap;
 
-/// The kind of message that comes with a store for a repair. Raft knows no such kind and is never asked.
+/// The message type that accompanies a store sent for a repair. Raft has no such type and never sees these messages.
 const REPAIR: u32 = 1_000;
-/// A request for a repair is repeated, to the next member, after so many election timeouts: by then a small store has
-/// arrived, and for a large one the repeated request is refused by the receiver itself.
+/// Election timeouts after which a member sends its repair request to the next member. A small store has arrived by
+/// then. If a large store is still arriving, the receiving member refuses the second transfer.
 const ASK_ELECTIONS: u64 = 10;
 
-/// Whether the store may be trusted, and what is done about it.
+/// The state of the digest rounds, of the alarm, and of the store's repair.
 #[derive(Default)]
 pub(super) struct Integrity {
     is_broken: bool,
-    /// Whether the alarm of this member stands in what was applied.
+    /// Whether the applied state has a CORRUPT alarm for this member.
     is_alarmed: bool,
-    /// The store that is becoming this member's.
+    /// The replacement store that is being installed.
     installing: Option<SnapshotPoint>,
-    /// Ticks at which to ask again, for the alarm and for the repair.
+    /// The tick from which this member may propose to raise or clear its alarm again.
     alarm_tick: u64,
+    /// The tick from which this member may send the next repair request.
     ask_tick: u64,
-    /// Members asked so far.
+    /// Number of repair requests sent so far. It selects the next member to ask.
     asked: usize,
-    /// Whether it was said that there is nobody to ask.
+    /// Whether [`Effect::NobodyToRepair`] has been reported.
     is_given_up: bool,
-    /// Who asked this member for its store, and what it must hold. One per member.
+    /// The members that requested this member's store, each with the index that the store must have applied.
     askers: BTreeMap<u64, u64>,
-    /// The newest committed entry that may change the members' state: any but those of the rounds themselves.
+    /// Index of the newest committed entry that may change the state. Digest checks and digest reports do not count.
     changed_at: u64,
     rounds: Rounds,
 }
 
-/// When a leader opens a round.
+/// The state from which a leader decides when to start a digest round.
 #[derive(Default)]
 struct Rounds {
     next_ms: u64,
-    /// The commit index when the newest round was opened: what was changed up to there has been compared.
+    /// The commit index when the newest round started. That round compares all changes up to this index.
     opened_at: Option<u64>,
-    /// Members that lagged behind when the newest round was opened, and may have got a snapshot in place of it: when one of
-    /// them has everything, there is.
+    /// The members that lagged when the newest round started. A snapshot may make them skip that round, so another
+    /// round starts when one of them has caught up.
     lagging: Vec<u64>,
 }
 
-/// Whether a message brings a store for a repair.
+/// Returns whether the message accompanies a store that was sent for a repair.
 pub(super) fn is_repair(message: &RaftMessage) -> bool {
     message.message_type == REPAIR
 }
 
 impl Node {
-    /// The store turned out wrong, and has stopped applying.
+    /// Marks the store as broken, raises the alarm, and requests a replacement.
     pub(super) fn store_broken(&mut self, now_ms: u64) {
         self.record_repair = RecordRepair::default();
         if !std::mem::replace(&mut self.integrity.is_broken, true) {
             self.integrity.alarm_tick = self.ticks;
             self.integrity.ask_tick = self.ticks;
-            self.tend_store(now_ms);
+            self.tick_store_repair(now_ms);
         }
     }
 
-    /// Whether the alarm over this member stands.
+    /// Records whether the applied state has a CORRUPT alarm for this member.
     pub(super) fn own_alarm(&mut self, stands: bool) {
         if std::mem::replace(&mut self.integrity.is_alarmed, stands) != stands {
             self.integrity.alarm_tick = self.ticks;
         }
     }
 
-    /// An entry is committed that may change the members' state.
+    /// Records that the committed entry at `index` may change the state.
     pub(super) fn state_changes(&mut self, index: u64) {
         self.integrity.changed_at = index;
     }
 
-    /// A round was opened, and this is what the store came to there.
+    /// Proposes a report of this member's digest for the round that started at `index`.
     pub(super) fn report_digest(&mut self, now_ms: u64, index: u64, digest: u64) {
         let report = DigestReport { member_id: self.config.id, index, digest };
         self.proposals.add_own(now_ms, Operation::DigestReport(report), None);
     }
 
-    /// Whether this member must not give its store to others.
+    /// Returns whether the store is broken. A broken store must not be sent to other members.
     pub(super) fn is_store_broken(&self) -> bool {
         self.integrity.is_broken
     }
 
-    /// Each tick: rounds, the alarm, the repair.
-    pub(super) fn tend_integrity(&mut self, now_ms: u64) {
+    /// Drives the digest rounds, the alarm and the repair, once per tick.
+    pub(super) fn tick_integrity(&mut self, now_ms: u64) {
         self.open_round(now_ms);
-        self.tend_store(now_ms);
+        self.tick_store_repair(now_ms);
     }
 
+    /// Starts a digest round if this member leads and the interval has passed.
     fn open_round(&mut self, now_ms: u64) {
         let interval_ms = self.config.digest_interval_ms;
         let commit = self.consensus.commit();
@@ -112,6 +116,8 @@ impl Node {
             return;
         }
         rounds.next_ms = now_ms.saturating_add(interval_ms);
+
+        // Skip the round if the state has not changed since the previous one, unless a lagging member has caught up.
         let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
@@ -122,7 +128,8 @@ impl Node {
         }
     }
 
-    fn tend_store(&mut self, now_ms: u64) {
+    /// Keeps this member's alarm in line with the state of its store, and requests a replacement for a broken store.
+    fn tick_store_repair(&mut self, now_ms: u64) {
         let election_ticks = self.config.election_ticks as u64;
         if self.integrity.is_broken != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
             self.integrity.alarm_tick = self.ticks + election_ticks;
@@ -131,6 +138,7 @@ impl Node {
                 AlarmRequest { action: action as i32, member_id: self.config.id, alarm: AlarmType::Corrupt as i32 };
             self.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
         }
+
         if self.integrity.is_broken {
             self.consensus.store_stopped();
         }
@@ -144,9 +152,11 @@ impl Node {
         }
     }
 
-    /// Whether nobody else has the data. Either the log says that there is no other member (the store's own table may be
-    /// older than the log, and so may be what this member knows as committed, until it leads and an entry of its term is);
-    /// or the others are there, and all of them wait for the data of this one.
+    /// Returns whether this member leads and no other member has the data. That is so if all other members are active
+    /// and need a snapshot from this member, or if the log shows that there are no other members.
+    ///
+    /// The second case counts only once an entry of this leader's term is committed. Until then, the store's table of
+    /// members and the known commit index may both be older than the log.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()
@@ -154,36 +164,40 @@ impl Node {
             && others.all(|other| self.consensus.needs_snapshot(other.id))
     }
 
-    /// Asks the leader first, then one member after the other. Who leads hands over: it cannot serve its clients.
+    /// Requests a replacement store: from the leader first, and from the next member on each further call. If this
+    /// member leads, it also hands over, because it cannot serve its clients.
     fn ask_for_repair(&mut self) {
         let others = self.others_leader_first();
         if others.is_empty() {
             return;
         }
+
         self.transfer_leader(0);
         let to = others[self.integrity.asked % others.len()];
         self.integrity.asked += 1;
         self.send_kind(to, Kind::RepairRequest(RepairRequest { index: self.applied }));
     }
 
-    /// A member asks for this one's store.
+    /// Records another member's request for this member's store.
     pub(super) fn hear_repair_request(&mut self, from: u64, request: RepairRequest) {
         if self.consensus.members().get(from).is_some() {
             self.integrity.askers.insert(from, request.index);
         }
     }
 
-    /// Whether a snapshot is to be built for somebody's repair.
+    /// Returns whether a snapshot should be built to repair another member.
     pub(super) fn wants_repair_built(&self) -> bool {
         !self.integrity.is_broken && self.integrity.askers.values().any(|&index| index <= self.applied)
     }
 
-    /// Sends the store to those who asked for it and get along with what it holds.
+    /// Sends the snapshot at `point` to each member that requested a repair, if the snapshot is recent enough for that
+    /// member.
     pub(super) fn send_repairs(&mut self, point: &SnapshotPoint) {
         let (ready, waiting) = std::mem::take(&mut self.integrity.askers)
             .into_iter()
             .partition(|&(_, index)| index <= point.index && !self.integrity.is_broken);
         self.integrity.askers = waiting;
+
         let ready: BTreeMap<u64, u64> = ready;
         for to in ready.into_keys() {
             let message = RaftMessage {
@@ -197,7 +211,8 @@ impl Node {
         }
     }
 
-    /// A store for a repair arrived: it becomes this member's, if it is still wanted and holds enough.
+    /// Installs a store that arrived for a repair, if it is still needed and has applied at least as much as the broken
+    /// store.
     pub(super) fn repair_arrived(&mut self, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
         let is_wanted = self.integrity.is_broken && self.integrity.installing.is_none() && self.installing.is_none();
@@ -208,12 +223,13 @@ impl Node {
         }
     }
 
-    /// Whether a store for a repair is becoming this member's: nothing else may meanwhile.
+    /// Returns whether a replacement store is being installed. No other snapshot may be installed in the meantime.
     pub(super) fn is_repairing(&self) -> bool {
         self.integrity.installing.is_some()
     }
 
-    /// The store is another one; answers whether that was a repair.
+    /// Records that the snapshot at `index` has replaced the store. Returns whether that snapshot was sent for a
+    /// repair.
     pub(super) fn store_replaced(&mut self, index: u64) -> bool {
         self.integrity.is_broken = false;
         self.integrity.is_given_up = false;

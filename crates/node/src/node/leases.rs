@@ -1,6 +1,8 @@
-//! Leases in the node: who asks whom, in which term, and what counts as a quorum. The protocol is described in [`crate::leases`].
+//! Connects the lease protocol of [`crate::leases`] to Raft: routes its messages, checks their terms, and supplies the
+//! quorum rule.
 //!
-//! Invariant: a member takes part only in a term that is durable here. After a crash it can then not help an older leader.
+//! A member takes part in the protocol only in a term that is durable on its disk. So after a crash it cannot help the
+//! leader of an older term.
 
 use super::Node;
 use crate::api::{Effect, Refusal};
@@ -14,15 +16,15 @@ use quorate_proto::quoratepb::{
 };
 use quorate_store::feature_level::FeatureLevel;
 
-/// Everything that a member knows about the time of leases.
+/// A member's in-memory state of lease deadlines.
 pub(super) struct Leases {
     pub(super) clocks: LeaseClocks,
     pub(super) copy: LeaseCopy,
     pub(super) callers: LeaseCallers,
     pub(super) leader: Option<LeaseLeader>,
-    /// When this member last knew that a leader would renew leases.
+    /// The last time at which this member knew of a leader that renews leases.
     pub(super) led_ms: u64,
-    /// A tick has passed since the leader last sent updates.
+    /// Whether a tick has passed since the leader last sent updates.
     is_tick: bool,
 }
 
@@ -30,49 +32,55 @@ impl Leases {
     pub(super) fn new(now_ms: u64, process: u64, records: &[LeaseRecord]) -> Self {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
-        // Only a member's first process is given remaining times.
+
+        // Remaining times exist only in an imported folder on which no member has run, so they identify the member's
+        // first process.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
     }
 }
 
-/// Whether these followers and the leader are a quorum.
+/// Returns a function that checks whether the given followers and this leader form a quorum.
 fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
     move |followers| consensus.is_quorum(followers.chain([own_id]))
 }
 
 impl Node {
-    /// Below this level every renewal is in the log, and the leader may not know the messages about leases.
+    /// Returns whether renewals are replicated in memory. Below feature level 3 every renewal is a log entry, and the
+    /// leader may run a release that does not know the lease messages.
     fn renews_in_memory(&self) -> bool {
         self.feature_level >= FeatureLevel::V0_3
     }
 
-    /// Whether the present leader has begun to renew leases. One whose first entry hangs sends heartbeats without doing so.
+    /// Returns whether the current leader has begun to renew leases. Heartbeats do not prove this: a leader whose first
+    /// entry hangs sends heartbeats but renews nothing.
     pub(super) fn are_leases_served(&self) -> bool {
         let Leases { leader, copy, clocks, .. } = &self.leases;
         let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
         has_begun || clocks.is_empty() || !self.renews_in_memory()
     }
 
-    /// There is a leader now. After a longer silence, clients first get back the time in which they could not renew.
+    /// Records that a leader is serving. If there was none for more than an election timeout, extends all leases by
+    /// that time, because clients could not renew them.
     pub(super) fn note_leader(&mut self, now_ms: u64) {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
-            self.leases.clocks.put_off(now_ms, silence_ms);
-            // If only this member was cut off, the leader's deadlines are the right ones.
-            self.leases.copy.begin_anew();
+            self.leases.clocks.postpone(now_ms, silence_ms);
+            // If only this member was partitioned, the leader's deadlines are the correct ones, so request them all.
+            self.leases.copy.request_all();
         }
     }
 
-    /// The leader or the term has changed.
+    /// Resets the leader's lease state after a change of leader or term, and marks all open requests to be sent again.
     pub(super) fn change_lease_role(&mut self) {
         self.leases.clocks.end_order();
         self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.role.term));
         self.leases.callers.resend(u64::MAX);
     }
 
-    /// Takes requests of this member's callers.
+    /// Queues the lease requests of local callers. Below feature level 3, a query for the remaining time is answered
+    /// locally.
     pub(super) fn ask_leases(&mut self, now_ms: u64, requests: Vec<LeaseRequest>) {
         let (mut replies, mut refused) = (Vec::new(), Vec::new());
         for request in requests {
@@ -96,7 +104,7 @@ impl Node {
         }
     }
 
-    /// Each tick: repeats requests that may be lost, and refuses those that have waited too long.
+    /// Retries requests that may have been lost and refuses those that have waited too long, once per tick.
     pub(super) fn tick_leases(&mut self, now_ms: u64) {
         let election_ticks = self.config.election_ticks as u64;
         self.leases.is_tick = true;
@@ -117,7 +125,8 @@ impl Node {
         }
     }
 
-    /// Passes requests to the leader. The leader serves them, then ends the leases whose time is over.
+    /// Passes open requests to the leader. If this member leads, it serves them and then proposes the expiries that are
+    /// due.
     pub(super) fn move_leases(&mut self, now_ms: u64) {
         if self.role.leader == 0 {
             return;
@@ -137,12 +146,17 @@ impl Node {
         }
     }
 
+    /// Drives a new leader's recovery: starts it once the store is current, and ends it once a quorum has sent its
+    /// deadlines.
     fn recover_leases(&mut self, now_ms: u64) {
-        let (is_current, is_needed) = (self.is_store_current(), self.renews_in_memory());
+        let is_current = self.is_store_current();
+        let is_needed = self.renews_in_memory();
         let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
-        // No client can renew before the leader serves. Its deadlines get that time back before the voters' are merged in, and after.
+
+        // Clients cannot renew until the leader serves, so the deadlines are extended by the time without service: once
+        // before the voters' deadlines are merged in, and once more for the duration of the recovery.
         let mut give_back = |clocks: &mut LeaseClocks| {
-            clocks.put_off(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
+            clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
         };
         if leader.awaits_recovery() && is_current {
             give_back(clocks);
@@ -158,6 +172,8 @@ impl Node {
         }
     }
 
+    /// Serves the leader's queued requests, sends updates to the followers, and delivers the replies that a quorum has
+    /// confirmed.
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
         leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
@@ -178,8 +194,8 @@ impl Node {
         }
     }
 
-    /// A leader that was deposed without knowing it may propose expiries, too: they are never committed, or the next leader applies
-    /// them before it renews anything.
+    /// Proposes the expiry of the leases that are due. This is safe even if the leader was deposed without knowing it:
+    /// either the entry is never committed, or the next leader applies it before it renews any lease.
     fn propose_expiries(&mut self, now_ms: u64) {
         if !self.consensus.can_propose() || self.is_store_broken() {
             return;
@@ -192,7 +208,8 @@ impl Node {
         }
     }
 
-    /// Whether the voters may change. A quorum of the next configuration overlaps only with one of the present configuration.
+    /// Returns whether a quorum of the current voters has every acknowledged renewal. The voters may change only then,
+    /// because a quorum of the next configuration is guaranteed to overlap only with a quorum of the current one.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
@@ -223,7 +240,8 @@ impl Node {
         }
     }
 
-    /// Only the leader of a term sends in it, so the sender needs no check.
+    /// Returns whether this member is a follower in `term` and that term is durable. Only the leader of a term sends
+    /// updates and deadline requests in it, so the sender needs no check.
     fn follows_in(&self, term: u64) -> bool {
         !self.role.leads && self.consensus.term() == term && self.durable_term == term
     }

@@ -1,9 +1,11 @@
-//! Changes of members: when the leader proposes one, which one it refuses, and which it asks for by itself.
+//! The leader's side of membership changes: when it proposes a change, refuses it, or starts one by itself.
 //!
-//! Owns the leader's judgement of progress (is the learner ready?) and its turn (one change at a time), and the end of joint
-//! configurations: whoever leads in one leaves it, whoever began it. The rules that every member decides alike are
-//! [`quorate_store::members`]'s. Invariant: a leader never proposes the entry that takes its own vote: it hands over first,
-//! and its successor does.
+//! The leader proposes one change at a time, and checks that a learner has caught up before it is promoted. The current
+//! leader also ends a joint configuration, even if an earlier leader began it. The rules that all members check when a
+//! change is committed are in [`quorate_store::members`].
+//!
+//! A leader never proposes the entry that takes away its own vote. It hands over first, and its successor proposes the
+//! entry.
 
 use super::Node;
 use crate::api::{Effect, Refusal};
@@ -19,39 +21,40 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{ForwardRefused, MemberChange};
 use quorate_store::members::decode_change;
 
-/// Raft's numbers of its kinds of changes.
+/// The values of Raft's `ConfChangeType`.
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// A leader that goes with a joint configuration hands over after so many ticks: by then its successor knows that it has a
-/// vote, and may use it.
+/// Ticks that a leader waits before it hands over, when a joint configuration replaces it. By then the successor knows
+/// that it is a voter and can campaign.
 const JOINT_TICKS: u64 = 2;
-/// A learner is ready when it has so many tenths of the leader's log, as in etcd.
+/// A learner may be promoted when it has this many tenths of the leader's log, as in etcd.
 const READY_TENTHS: u64 = 9;
 
-/// What a leader remembers between ticks.
+/// The leader's state for membership changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The commit index one tick ago: a learner that has as much has caught up. `None` in a leader's first tick.
+    /// The commit index one tick ago. A learner that has reached it counts as caught up. It is `None` in a leader's
+    /// first tick.
     commit_before: Option<u64>,
-    /// For how many ticks this member has led.
+    /// Number of ticks since this member became the leader.
     led_ticks: u64,
-    /// When leadership was handed over for the sake of a removal, in ticks.
+    /// The tick at which this leader last tried to hand over so that it can be removed.
     handed_over: Option<u64>,
-    /// Since when this leader is in a joint configuration that it can't leave itself, in ticks.
+    /// The tick since which this leader has been in a joint configuration that removes it.
     goes_since: Option<u64>,
 }
 
-/// What becomes of a change that waits.
-enum Judgement {
+/// The leader's decision about a waiting membership change.
+enum Decision {
     Propose(Vec<MembersStep>),
     Refuse(Refusal),
-    /// It is this leader's own removal.
+    /// The change removes or replaces this leader, so a successor must propose it.
     HandOver,
 }
 
 impl Node {
-    /// Ends a change that takes two entries, then proposes the changes that wait, one at a time.
+    /// Leaves a joint configuration if there is one, then proposes the waiting changes, one at a time.
     pub(super) fn move_changes(&mut self) {
         let is_wanted = self.consensus.joint() != Joint::No || self.proposals.next_change().is_some();
         if !is_wanted || !self.are_leases_replicated() {
@@ -66,20 +69,20 @@ impl Node {
             let Some(Operation::MemberChange(change)) = &command.operation else {
                 unreachable!("the queue of changes holds changes")
             };
-            match self.judge(change) {
-                Judgement::Propose(steps) => {
+            match self.decide_change(change) {
+                Decision::Propose(steps) => {
                     let context = Bytes::from(command.encode_to_vec());
                     if !self.consensus.propose_change(steps, context) {
                         return;
                     }
                     self.proposals.take_change();
                 }
-                Judgement::Refuse(reason) => {
+                Decision::Refuse(reason) => {
                     if let Some((id, origin)) = self.proposals.take_change() {
                         self.refuse_change(id, origin, reason);
                     }
                 }
-                Judgement::HandOver => {
+                Decision::HandOver => {
                     self.hand_over_for_change();
                     return;
                 }
@@ -95,7 +98,8 @@ impl Node {
         }
     }
 
-    /// Each tick: a leader without a vote in the new configuration leaves the last step to one that has.
+    /// Hands over if this leader has no vote in the new half of a joint configuration, so that a remaining voter
+    /// proposes the final entry. Runs once per tick.
     pub(super) fn hand_over_when_replaced(&mut self) {
         if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
             self.changes.goes_since = None;
@@ -104,7 +108,8 @@ impl Node {
         }
     }
 
-    fn judge(&self, change: &MemberChange) -> Judgement {
+    /// Decides whether to propose a change, to refuse it, or to leave it to a successor.
+    fn decide_change(&self, change: &MemberChange) -> Decision {
         let members = self.consensus.members();
         let id = change.member.as_ref().map_or(0, |member| member.id);
         let is_learner = match change.action() {
@@ -112,28 +117,31 @@ impl Node {
             Action::Update => members.get(id).is_some_and(|member| member.is_learner),
             Action::Promote | Action::Remove => false,
         };
+
         match change.action() {
-            Action::Remove if id == self.config.id && members.check(change).is_ok() => return Judgement::HandOver,
-            // The only voter has nobody to hand over to until the joint configuration.
+            Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
+            // A sole voter has no successor until the joint configuration begins, so it proposes its own replacement.
             Action::Promote
                 if change.replaces == self.config.id
                     && members.check(change).is_ok()
                     && !self.consensus.is_sole_voter() =>
             {
-                return Judgement::HandOver;
+                return Decision::HandOver;
             }
             Action::Promote => {
                 let own = self.consensus.matched(self.config.id).unwrap_or(0);
                 match self.consensus.matched(id) {
-                    None => return Judgement::Refuse(Refusal::MemberNotFound),
+                    None => return Decision::Refuse(Refusal::MemberNotFound),
                     Some(matched) if matched * 10 < own * READY_TENTHS => {
-                        return Judgement::Refuse(Refusal::LearnerNotReady);
+                        return Decision::Refuse(Refusal::LearnerNotReady);
                     }
                     Some(_) => {}
                 }
             }
             Action::Add | Action::Remove | Action::Update => {}
         }
+
+        // Translate the change into Raft's steps. A replacement promotes and removes in one joint change.
         let change_type = match change.action() {
             Action::Remove => REMOVE,
             _ if is_learner => MAKE_LEARNER,
@@ -143,7 +151,7 @@ impl Node {
         if change.action() == Action::Promote && change.replaces != 0 {
             steps.push(MembersStep { change_type: REMOVE, node_id: change.replaces });
         }
-        Judgement::Propose(steps)
+        Decision::Propose(steps)
     }
 
     fn refuse_change(&mut self, id: u64, origin: Origin, reason: Refusal) {
@@ -160,7 +168,7 @@ impl Node {
         }
     }
 
-    /// The leader will not propose what was forwarded to it.
+    /// Handles the leader's refusal of a forwarded change, and passes the refusal on to the local caller.
     pub(super) fn hear_refusal(&mut self, from: u64, refused: &ForwardRefused) {
         if self.proposals.forward_refused(from, &self.config, refused) {
             let reason = match refused.reason() {
@@ -171,14 +179,14 @@ impl Node {
         }
     }
 
-    /// A change goes to the store, whatever its verdict.
+    /// Records that a membership change is committed, whether it was accepted or refused.
     pub(super) fn change_committed(&mut self, change: &Bytes) {
         let (id, _) = decode_change(change.clone());
         self.proposals.committed_change(id);
     }
 
-    /// Promotes a learner that asked for it and holds everything that was committed one tick ago; the voter whose place it
-    /// takes goes with the same change.
+    /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one tick
+    /// ago. If the learner replaces a voter, the same change removes that voter.
     pub(super) fn promote_caught_up(&mut self, now_ms: u64) {
         self.changes.led_ticks += 1;
         let Some(caught_up) = self.changes.commit_before.replace(self.consensus.commit()) else { return };
@@ -186,7 +194,8 @@ impl Node {
             return;
         }
 
-        // A new leader has not heard from anybody yet, so it needs an election timeout to tell silence.
+        // A new leader has not heard from any follower yet, so it waits an election timeout before it considers a voter
+        // silent.
         let is_silent = |voter: u64| {
             voter != self.config.id
                 && self.changes.led_ticks > self.config.election_ticks as u64
@@ -197,6 +206,7 @@ impl Node {
                 self.consensus.is_active(id) && self.consensus.matched(id).is_some_and(|has| has >= caught_up);
             has_caught_up && (!self.consensus.members().is_rejoining(id) || is_silent(voter))
         };
+
         if let Some((id, replaces)) = self.consensus.members().auto_promoted().find(is_ready) {
             let member = Some(Member { id, ..Member::default() });
             let change = MemberChange { member, action: Action::Promote as i32, replaces, ..MemberChange::default() };

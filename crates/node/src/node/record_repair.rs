@@ -1,29 +1,31 @@
-//! Records that this member's files lost: whom it asks for them, and when it gives up.
+//! Fetches copies of broken records from other members.
 //!
-//! Owns the order and the pace of the asking. Does not own what is broken, nor what may be taken (`quorate_store::record_repair`). The
-//! member goes on meanwhile, with everything else that it holds. Invariant: nothing is given up while no leader is known: the
-//! member may be cut off, or be the one that has to lead once it has its records.
+//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::record_repair` knows
+//! which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
+//!
+//! The member never gives up while it knows no leader. It may be partitioned from the others, or it may be the only
+//! member that can lead once it has its records.
 
 use super::Node;
 use crate::api::Effect;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
 
-/// How often every other member is asked in vain before the records are given up for lost.
+/// How many times each other member is asked without success before the records count as lost.
 const ROUNDS_MAX: usize = 3;
 
-/// What is wanted.
+/// The broken records, and the progress of the requests for them.
 #[derive(Default)]
 pub(super) struct RecordRepair {
     wanted: Vec<RecordName>,
-    /// Requests since something was last repaired.
+    /// Number of requests sent since the list of broken records last changed.
     asked: usize,
-    /// When the next member is asked, whatever the one before says.
+    /// The tick at which the next member is asked, even if the previous member has not replied.
     ask_tick: u64,
 }
 
 impl Node {
-    /// These records are broken and wanted, as of now; none: all are whole.
+    /// Sets the list of broken records and requests them. An empty list means that all records are intact.
     pub(super) fn records_wanted(&mut self, names: Vec<RecordName>) {
         let repair = &mut self.record_repair;
         if repair.wanted != names {
@@ -32,7 +34,8 @@ impl Node {
         self.ask_for_records();
     }
 
-    /// Asks the next member when it is time: the leader first, then the others in turn.
+    /// Sends the next request for the broken records if it is due. The leader is asked first, then the other members in
+    /// turn.
     pub(super) fn ask_for_records(&mut self) {
         let leader = self.consensus.leader();
         if self.record_repair.wanted.is_empty() || self.is_store_broken() || self.ticks < self.record_repair.ask_tick {
@@ -42,8 +45,9 @@ impl Node {
         if others.is_empty() {
             return;
         }
+
         if leader == 0 {
-            // Asking in vain proves nothing now.
+            // Without a leader this member may be partitioned, so failed rounds do not count.
             self.record_repair.asked %= others.len();
         }
         if self.record_repair.asked >= ROUNDS_MAX * others.len() {
@@ -52,9 +56,11 @@ impl Node {
             return;
         }
         if self.record_repair.asked == others.len() {
-            // What waits for the records here could go on elsewhere.
+            // Every member has been asked once. Try to hand over, because another leader would not have to wait for
+            // these records.
             self.consensus.transfer_leader(0);
         }
+
         let to = others[self.record_repair.asked % others.len()];
         self.record_repair.asked += 1;
         self.record_repair.ask_tick = self.ticks + self.config.election_ticks as u64;
@@ -62,7 +68,8 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// A member answered. What is still missing then is asked of the next one at once, and of all of them later.
+    /// Passes a member's copies to the store. If records are still missing afterwards, the next member is asked at
+    /// once. After the last member of a round, the next request waits for its timeout.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;
@@ -73,14 +80,14 @@ impl Node {
         self.effects.push(Effect::RepairRecords { from, reply });
     }
 
-    /// A member wants records of this one's.
+    /// Handles another member's request for copies of records.
     pub(super) fn hear_records_request(&mut self, from: u64, request: RecordsRequest) {
         if self.consensus.members().get(from).is_some() && !self.is_store_broken() {
             self.effects.push(Effect::LendRecords { to: from, request });
         }
     }
 
-    /// The other members in the order in which they are asked for something.
+    /// Returns the other members in the order in which to ask them for a repair: the leader first, then by id.
     pub(super) fn others_leader_first(&self) -> Vec<u64> {
         let leader = self.consensus.leader();
         let others = self.consensus.members().iter().map(|member| member.id);

@@ -1,12 +1,13 @@
-//! Rounds of the read index: how a member learns what is committed.
+//! Runs the read-index rounds from which a member learns the commit index for linearizable reads.
 //!
-//! Owns the contexts that tell rounds apart, and the questions that come before a leader can answer.
+//! Each request carries a unique context, which matches a reply to its round. A new leader holds back requests until it
+//! has committed an entry in its term.
 
 use super::{Node, Role};
 use crate::reads::Asked;
 
 impl Node {
-    /// A context that no other round of any member in any life has.
+    /// Returns the context for the request with this counter. It is unique across all members and their processes.
     fn context(&self, counter: u64) -> [u8; 24] {
         let mut context = [0; 24];
         context[..8].copy_from_slice(&self.config.id.to_le_bytes());
@@ -15,15 +16,16 @@ impl Node {
         context
     }
 
-    /// The counter in a context of this life of this member.
+    /// Returns the counter in a context, or `None` if this process did not create the context.
     fn counter_of(&self, context: &[u8]) -> Option<u64> {
         let counter = u64::from_le_bytes(*context.get(16..)?.first_chunk()?);
         (context == self.context(counter)).then_some(counter)
     }
 
+    /// Starts or retries a read-index round for the waiting reads. A sole voter confirms them without a round.
     pub(super) fn ask_for_reads(&mut self) {
         let Role { leads, leader, term } = self.role;
-        // A leader does not know what is committed before an entry of its own term is.
+        // A leader knows the true commit index only after it has committed an entry in its own term.
         if leader == 0 || (leads && !self.consensus.committed_in_term()) {
             return;
         }
@@ -31,14 +33,16 @@ impl Node {
             self.reads.confirm_waiting(self.consensus.commit());
             return;
         }
+
         let asked = Asked { leader, term, tick: self.ticks };
         if self.reads.ask(self.context_counter + 1, asked) {
             self.ask_round();
         }
     }
 
-    /// Asks a quorum whether it still follows the leader. Every question has a context of its own: with one that was asked before, raft
-    /// would take an old answer for one to all that was asked before it was repeated.
+    /// Sends a read-index request, for which the leader checks that a quorum still follows it. Every request has a new
+    /// context. With a reused context, Raft would let a late reply to the first request confirm all reads that arrived
+    /// before the retry.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);
@@ -50,6 +54,7 @@ impl Node {
         self.reads.round_ended(ended, index);
     }
 
+    /// Passes the held read-index requests to Raft once this leader has committed an entry in its term.
     pub(super) fn release_reads_held(&mut self) {
         if !self.reads_held.is_empty() && self.role.leads && self.consensus.committed_in_term() {
             for (from, message) in std::mem::take(&mut self.reads_held) {

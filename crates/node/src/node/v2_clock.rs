@@ -1,8 +1,9 @@
-//! The clock that ends the keys of the v2 API.
+//! The clock by which keys of the v2 API expire.
 //!
-//! Deadlines of v2 keys look like times of day, but only one clock ever counts: the leader's steady one. The leader writes its
-//! reading into every v2 command, and the next leader goes on from the last reading in the log. When this clock and the time of day
-//! drift apart, the leader moves the clock and all deadlines by the same amount. Invariant: no key ends before its TTL has passed.
+//! Deadlines of v2 keys look like wall-clock times, but they are measured on the leader's steady clock. The leader
+//! writes its reading into every v2 command, and the next leader continues from the last reading in the log. When this
+//! clock drifts away from the wall clock, the leader shifts the clock and all deadlines by the same amount. So no key
+//! expires before its TTL has passed.
 
 use super::Node;
 use quorate_proto::quoratepb::command::Operation;
@@ -10,12 +11,13 @@ use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
 use quorate_store::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
-/// The clock may differ from the time of day by so much, ns.
+/// Maximum difference between the v2 clock and the wall clock before the leader shifts the v2 clock, ns.
 const DRIFT_NS_MAX: u64 = 500_000_000;
-/// While keys have deadlines, the log gets a reading at least so often, ms. A restart of all members loses no more than this.
+/// Interval at which the leader writes a reading into the log while any key has a deadline, ms. A restart of all
+/// members sets the clock back by at most this much.
 const READING_INTERVAL_MS: u64 = 1_000;
 
-/// What a clock showed at a moment of this member's steady clock.
+/// A clock's value, and the time on this member's steady clock at which it had that value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) time_ns: i64,
@@ -23,21 +25,23 @@ pub(super) struct Reading {
 }
 
 impl Reading {
+    /// Extrapolates the reading to `now_ms`.
     fn at(self, now_ms: u64) -> i64 {
         let passed_ms = now_ms.saturating_sub(self.at_ms).cast_signed();
         self.time_ns.saturating_add(passed_ms.saturating_mul(NS_PER_MS))
     }
 }
 
-/// The readings that a member has.
+/// The clock readings that a member keeps.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
-    /// The newest one in the applied log. It was taken before it was applied, so it is never ahead of the leader's.
+    /// The newest reading in the applied log. The leader took it before this member applied it, so it is never ahead of
+    /// the leader's clock.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
-    /// The clock of this member's leadership, once it has applied all earlier readings.
+    /// This member's clock as the leader. It is set once the store has applied all readings of earlier leaders.
     own: Option<Reading>,
-    /// The index of the newest expiry that it proposed.
+    /// Index of the newest expiry that this leader proposed.
     expiry_index: u64,
 }
 
@@ -46,14 +50,17 @@ impl V2Clock {
         Self { applied, ..Self::default() }
     }
 
-    /// The leader or the term has changed.
+    /// Drops the leader's state after a change of leader or term.
     pub(super) fn change_role(&mut self) {
-        (self.own, self.expiry_index) = (None, 0);
+        self.own = None;
+        self.expiry_index = 0;
     }
 
-    /// Moves the times of a change to the leader's clock. `false`: the change must wait until this leader has a clock.
+    /// Converts the times in a change to the leader's clock. Returns `false` if the change must wait until this leader
+    /// has taken over the clock.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
+
         let by_ns = own.at(now_ms).wrapping_sub(change.time_ns);
         change.time_ns = change.time_ns.wrapping_add(by_ns);
         if change.expiration_ns != 0 {
@@ -64,7 +71,7 @@ impl V2Clock {
 }
 
 impl Node {
-    /// A leader takes the clock over as soon as its store has every earlier reading.
+    /// Lets a leader take over the clock as soon as its store has applied all earlier readings.
     pub(super) fn take_v2_clock(&mut self, now_ms: u64) {
         if self.v2_clock.own.is_none() && self.feature_level >= FeatureLevel::V0_3 && self.is_store_current() {
             self.v2_clock.own = self.v2_clock.applied.or(self.v2_clock.time_of_day);
@@ -72,6 +79,7 @@ impl Node {
         }
     }
 
+    /// Proposes to shift the leader's clock and all deadlines if the clock has drifted too far from the wall clock.
     fn follow_time_of_day(&mut self, now_ms: u64) {
         let (Some(own), Some(time_of_day)) = (self.v2_clock.own, self.v2_clock.time_of_day) else { return };
         let time_ns = time_of_day.at(now_ms);
@@ -81,12 +89,13 @@ impl Node {
         }
     }
 
-    /// Takes the time of day. A leader then ends the keys that are due.
+    /// Records a reading of the wall clock. A leader then proposes the expiry of the keys that are due.
     pub(super) fn hear_time_of_day(&mut self, now_ms: u64, reading: Reading, deadline_ns: Option<i64>) {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);
 
-        // Below level 3 other members write their own times of day into the log, so the leader goes by its own.
+        // Below feature level 3, each member writes its own wall-clock time into the log, so the leader uses its wall
+        // clock, too.
         let has_clock = self.feature_level >= FeatureLevel::V0_3;
         let clock = if has_clock { self.v2_clock.own } else { self.v2_clock.time_of_day };
         let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };

@@ -1,8 +1,10 @@
-//! What goes to the disk and to the store, and in which order.
+//! Orders the writes to the log and the delivery of committed entries to the store.
 //!
-//! Owns the writes on their way, the messages that wait for them, the entries that wait to be applied, and how much of
-//! the log stays in memory and on disk. Invariants: nothing is written behind a snapshot before the store has become it;
-//! a change of members is applied only when it is durably known as committed.
+//! Log writes are asynchronous. This module tracks the writes in flight, and holds back the messages and entries that
+//! depend on them. It also decides how much of the log stays in memory and on disk.
+//!
+//! No entry after a snapshot is written before the store has installed that snapshot. A membership change is applied
+//! only after a commit index that covers it is durable.
 
 use super::Node;
 use crate::api::{CommittedEntry, Effect, Payload, Persist};
@@ -12,27 +14,28 @@ use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 use quorate_store::store::Position;
 
-/// While a follower catches up from a snapshot, the log in memory may grow to this multiple of its bound: else what is written
-/// meanwhile would be gone when it is done, and it would need another one, for ever.
+/// While a follower catches up from a snapshot, the log in memory may grow to this multiple of its limit. Otherwise the
+/// entries written during the transfer would be dropped before it ends, and the follower would need one snapshot after
+/// another.
 const CATCH_UP_FACTOR: usize = 32;
-/// Entries that wait for the disk at the most, bytes: beyond, a member takes no more of them.
+/// Size of the entries waiting for the disk above which a member accepts no more entries, bytes.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// Committed entries that wait for the store at the most, bytes. More than the bound beyond which clients are refused, so that
-/// leases can be renewed meanwhile.
+/// Size of the committed but unapplied entries above which a member accepts no more entries, bytes. It is higher than
+/// the limit at which clients' commands are refused, so that lease renewals still get through.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
-/// A write on its way.
+/// A log write that is not durable yet.
 pub(super) struct Write {
     number: u64,
-    /// Raft's newest round that is durable with it.
+    /// The newest Raft round that is durable once this write is.
     pub(super) round: u64,
-    /// The term that is durable with it.
+    /// The term that is durable once this write is.
     term: u64,
-    /// Memory that its entries take, bytes.
+    /// Memory that the entries of this write take, bytes.
     bytes: usize,
-    /// Not handed out yet, because the store must become a snapshot first.
+    /// The data to write, until it is passed to the driver. It stays here while the store installs a snapshot.
     pub(super) persist: Option<Persist>,
-    /// Go out when it is durable.
+    /// Messages to send once this write is durable.
     messages: Vec<RaftMessage>,
 }
 
@@ -44,27 +47,49 @@ impl Write {
     }
 }
 
+/// Committed entries that must not be applied until a write is durable.
+pub(super) struct HeldEntries {
+    write_number: u64,
+    entries: Vec<CommittedEntry>,
+}
+
+/// The log with which a node starts.
+pub(super) struct StartLog {
+    /// Index of the entry before the first of `entries`.
+    pub(super) start_index: u64,
+    /// Term of the entry at `start_index`.
+    pub(super) start_term: u64,
+    pub(super) entries: Vec<LogEntry>,
+    /// Whether the recovered log was discarded because it does not match the store.
+    pub(super) is_replaced: bool,
+}
+
 impl Node {
-    /// Whether the disk or the store is so far behind that more entries would only fill memory. Both get on without any. A store
-    /// that waits for another one has a bound of its own ([`crate::held`]), and its member goes on acknowledging.
+    /// Returns whether the disk or the store lags so much that more entries would only fill memory. Neither needs new
+    /// entries to catch up. A broken store does not count: [`crate::apply`] limits the entries held for it, and the
+    /// member keeps acknowledging entries.
     pub(super) fn is_overloaded(&self) -> bool {
         let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
         self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
     }
 
+    /// Turns one round of Raft's output into effects: confirmed reads, a log write, messages, and entries to apply.
     pub(super) fn carry_out(&mut self, mut round: Round) {
         for (context, index) in &round.reads {
             self.read_round_ended(context, *index);
         }
+
         if let Some(hard_state) = round.hard_state {
             self.hard_state = hard_state;
             self.hard_state_unwritten = Some(hard_state);
         }
         if self.durable_term < self.hard_state.term && self.consensus.is_leader() {
-            // A sole voter leads as soon as it asks itself. After a crash it could lead in the same term again, with other entries:
-            // nobody may hear of the term before it is durable.
+            // A sole voter becomes the leader as soon as it campaigns. After a crash it could lead the same term again
+            // with different entries, so no message may reveal the term before it is durable.
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
+
+        // A committed membership change forces a write of the commit index; see `hand_out`.
         let changes_members = round.committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
         if changes_members {
             self.hard_state_unwritten = Some(self.hard_state);
@@ -72,8 +97,8 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // What lies before the snapshot is applied before it; the snapshot holds it durably.
-                let held = self.applies_held.drain(..).map(|(_, entries)| Effect::Apply(entries));
+                // Release the held entries first. They precede the snapshot, which contains them durably.
+                let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
                 self.installing = Some(point.clone());
@@ -90,6 +115,7 @@ impl Node {
             self.writes.push_back(write);
             self.release_writes();
         } else if let Some(last) = self.writes.back_mut() {
+            // The round needs no write of its own, but its messages must wait for the writes in flight.
             last.round = round.number;
             last.messages.extend(round.messages_persisted);
         } else {
@@ -97,6 +123,7 @@ impl Node {
             self.send(round.messages_persisted);
         }
         self.send(round.messages);
+
         if !round.committed.is_empty() {
             for entry in &round.committed {
                 self.proposals.committed_entry(entry.index, entry.term);
@@ -117,35 +144,38 @@ impl Node {
         }
     }
 
-    /// What is committed is told with the next entry; when none comes for a tick, alone. After a crash of all members one that is
-    /// alone has only that to go by.
+    /// Writes the commit index by itself if it has not changed for a tick. Normally it is written together with the
+    /// next entry. After all members crash, a member that restarts alone has only this index to know what is committed.
     pub(super) fn write_commit(&mut self) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
         if commit != self.hard_state.commit || !self.writes.is_empty() || self.installing.is_some() {
             return;
         }
         let Some(hard_state) = self.hard_state_unwritten.take() else { return };
-        // Nothing waits for it, so it is not among `writes`.
+
+        // No message or entry waits for this write, so it is not tracked in `writes`.
         self.write_number += 1;
         let number = self.write_number;
         let persist = Persist { number, hard_state: Some(hard_state), entries: Vec::new(), snapshot: None };
         self.effects.push(Effect::Persist(persist));
     }
 
-    /// Gives committed entries to the store. A change of members waits until this member durably knows it as committed:
-    /// a member that is removed goes for good once the others have applied its removal, and whoever forgot the commitment
-    /// in a crash would wait for its vote for ever.
+    /// Passes committed entries to the store. A membership change, and every entry after it, waits until the commit
+    /// index is durable on this member.
+    ///
+    /// The reason is that a removed member leaves permanently once the others have applied its removal. A member that
+    /// forgot the commit in a crash would then wait forever for the removed member's vote.
     fn hand_out(&mut self, entries: Vec<CommittedEntry>, changes_members: bool) {
         if changes_members {
-            self.applies_held.push_back((self.write_number, entries));
-        } else if let Some((number, _)) = self.applies_held.back() {
-            self.applies_held.push_back((*number, entries));
+            self.applies_held.push_back(HeldEntries { write_number: self.write_number, entries });
+        } else if let Some(&HeldEntries { write_number, .. }) = self.applies_held.back() {
+            self.applies_held.push_back(HeldEntries { write_number, entries });
         } else {
             self.effects.push(Effect::Apply(entries));
         }
     }
 
-    /// Hands out the writes that no snapshot holds back.
+    /// Passes the pending writes to the driver, unless the store is installing a snapshot.
     pub(super) fn release_writes(&mut self) {
         if self.installing.is_some() {
             return;
@@ -157,6 +187,7 @@ impl Node {
         }
     }
 
+    /// Completes the writes up to `number`, and releases the messages and entries that waited for them.
     pub(super) fn persisted(&mut self, number: u64) {
         self.write_persisted = number;
         let mut messages = Vec::new();
@@ -170,14 +201,18 @@ impl Node {
             round = Some(write.round);
             messages.extend(write.messages);
         }
-        while self.applies_held.front().is_some_and(|(held_for, _)| *held_for <= number)
-            && let Some((_, entries)) = self.applies_held.pop_front()
+        debug_assert!(!self.writes.is_empty() || self.writes_bytes == 0, "only writes in flight count as unwritten");
+
+        while self.applies_held.front().is_some_and(|held| held.write_number <= number)
+            && let Some(HeldEntries { entries, .. }) = self.applies_held.pop_front()
         {
             self.effects.push(Effect::Apply(entries));
         }
+
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // After a snapshot the store is ahead of what raft was told, until here.
+        // Raft accepts an applied index only up to its durable index. After a snapshot the store is ahead of that, so
+        // report the applied index again.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -186,18 +221,23 @@ impl Node {
         self.send(messages);
     }
 
+    /// Drops applied entries from the log in memory. Entries that the receiver of a snapshot needs are kept, up to
+    /// [`CATCH_UP_FACTOR`] times the usual limit.
     pub(super) fn trim(&mut self) {
-        let keep_behind =
-            self.snapshots.pins.values().map(|pin| pin.index).chain(self.snapshots.built.map(|(index, _)| index)).min();
-        self.consensus.trim(self.config.log_bytes_max, keep_behind.unwrap_or(u64::MAX));
+        let pinned = self.snapshots.pins.values().map(|pin| pin.index);
+        let keep_after = pinned.chain(self.snapshots.built.map(|built| built.index)).min();
+        self.consensus.trim(self.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
         self.consensus.trim(self.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
     }
 
-    /// A follower needs older entries until it has what was committed a tick ago: its snapshot alone is not enough, since
-    /// all that was written while it was on its way comes from the log. One that is gone needs none, nor does a snapshot
-    /// that nobody took.
+    /// Releases the log entries that were kept for the receivers of snapshots, once per tick.
+    ///
+    /// A follower needs these entries until it has everything that was committed one tick ago, because the entries
+    /// written during the transfer come from the log. Its pin is also dropped if it was removed, or has been silent for
+    /// two election timeouts. A newly built snapshot keeps the log for the same time, even if no follower takes it.
     pub(super) fn unpin_snapshots(&mut self) {
-        let (consensus, ticks) = (&self.consensus, self.ticks);
+        let consensus = &self.consensus;
+        let ticks = self.ticks;
         let keep_ticks = 2 * self.config.election_ticks as u64;
         let committed = std::mem::replace(&mut self.snapshots.committed, consensus.commit());
         self.snapshots.pins.retain(|&to, pin| {
@@ -208,9 +248,10 @@ impl Node {
             pin.index = pin.index.max(matched);
             matched < committed && ticks <= pin.heard + keep_ticks
         });
-        self.snapshots.built.take_if(|(_, built)| ticks > *built + keep_ticks);
+        self.snapshots.built.take_if(|built| ticks > built.tick + keep_ticks);
     }
 
+    /// Lets the driver recycle the part of the log that a checkpoint covers and that has been dropped from memory.
     pub(super) fn truncate_log(&mut self) {
         let up_to = self.checkpointed.min(self.consensus.first_index() - 1);
         if up_to > self.truncated {
@@ -220,18 +261,25 @@ impl Node {
     }
 }
 
-/// The log as the store allows it, and whether it is another one: a snapshot that was installed, but not noted in the log
-/// before a crash, replaces it.
-pub(super) fn log_of_store(log: Recovered, store: &Position) -> ((u64, u64), Vec<LogEntry>, bool) {
+/// Returns the log to start with. If the recovered log lacks the store's last applied entry, an empty log that starts
+/// after that entry replaces it. This happens if the member crashed after it installed a snapshot and before it
+/// recorded the snapshot in the log.
+pub(super) fn log_of_store(log: Recovered, store: &Position) -> StartLog {
     assert!(
         log.start.index <= store.applied_index,
         "the log begins behind {}, the store has applied {} only: files are missing",
         log.start.index,
         store.applied_index
     );
+
     if log.term_at(store.applied_index) == Some(store.applied_term) {
-        ((log.start.index, log.start.term), log.entries, false)
+        StartLog { start_index: log.start.index, start_term: log.start.term, entries: log.entries, is_replaced: false }
     } else {
-        ((store.applied_index, store.applied_term), Vec::new(), true)
+        StartLog {
+            start_index: store.applied_index,
+            start_term: store.applied_term,
+            entries: Vec::new(),
+            is_replaced: true,
+        }
     }
 }
