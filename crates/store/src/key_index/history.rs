@@ -1,27 +1,33 @@
-//! The versions of one key. Most keys have one, so one version costs no allocation of its own.
+//! The versions of one key, and the rule that decides which of them a compaction drops.
 //!
-//! Owns the order of a key's versions and which of them a compaction drops. Invariant: never empty while it is in the
-//! tree, and strictly rising in (main, sub).
+//! Most keys have a single version, which is stored inline without an allocation. A history in the tree is never empty,
+//! and its versions are in strictly increasing (main, sub) order.
 
 use super::keys::make_room;
 use super::version::Version;
 use std::{mem, slice};
 
-/// So many versions are copied at any time, and leave no room unused.
+/// A compaction always copies a history of up to this many versions, so that short histories waste no space.
 const FEW: usize = 64;
 
 /// A key's versions, oldest first.
 pub(super) enum History {
     One(Version),
-    /// The number says how many of the oldest are forgotten and still take room, which are fewer than the others. So compaction moves
-    /// few versions of a key that has millions.
-    Many(Vec<Version>, usize),
+    /// The first `forgotten` elements of `versions` are compacted but not yet removed. They are always fewer than half.
+    /// Removing them lazily keeps compaction cheap for a key with millions of versions.
+    Many {
+        versions: Vec<Version>,
+        forgotten: usize,
+    },
 }
 
-/// What is left of a key after compaction.
+/// The part of a history that remains after a compaction.
 pub(super) enum Remains {
+    /// The existing history stays in use.
     Everything,
+    /// This shorter copy replaces the history.
     Something(History),
+    /// No version remains, so the key leaves the index.
     Nothing,
 }
 
@@ -29,21 +35,21 @@ impl History {
     pub(super) fn versions(&self) -> &[Version] {
         match self {
             Self::One(version) => slice::from_ref(version),
-            Self::Many(versions, forgotten) => &versions[*forgotten..],
+            Self::Many { versions, forgotten } => &versions[*forgotten..],
         }
     }
 
     pub(super) fn versions_mut(&mut self) -> &mut [Version] {
         match self {
             Self::One(version) => slice::from_mut(version),
-            Self::Many(versions, forgotten) => &mut versions[*forgotten..],
+            Self::Many { versions, forgotten } => &mut versions[*forgotten..],
         }
     }
 
     pub(super) fn newest(&self) -> &Version {
         match self {
             Self::One(version) => version,
-            Self::Many(versions, _) => versions.last().expect("a history is never empty"),
+            Self::Many { versions, .. } => versions.last().expect("a history is never empty"),
         }
     }
 
@@ -51,7 +57,7 @@ impl History {
         !self.newest().is_deletion()
     }
 
-    /// Adds a version; panics when it is not newer than all others, since the log is in revision order.
+    /// Appends a version. Panics unless it is newer than all others, since the log is in revision order.
     pub(super) fn push(&mut self, version: Version) {
         let newest = *self.newest();
         assert!(
@@ -62,9 +68,11 @@ impl History {
             newest.main,
             newest.sub,
         );
+
         match self {
-            Self::One(only) => *self = Self::Many(vec![*only, version], 0),
-            Self::Many(versions, forgotten) => {
+            Self::One(only) => *self = Self::Many { versions: vec![*only, version], forgotten: 0 },
+            Self::Many { versions, forgotten } => {
+                // Reuse the space of forgotten versions instead of growing, if there is enough of it.
                 if versions.len() == versions.capacity() && *forgotten > versions.len() / 8 {
                     versions.drain(..mem::take(forgotten));
                 }
@@ -74,8 +82,9 @@ impl History {
         }
     }
 
-    /// How many of the oldest versions compaction forgets: those below the newest one at or below `compact_revision`, and
-    /// that one if it is a deletion below it.
+    /// Returns how many of the oldest versions a compaction drops. It keeps the newest version at or below
+    /// `compact_revision` and drops all older ones. It drops that version, too, if it is a deletion below
+    /// `compact_revision`.
     pub(super) fn forgotten(&self, compact_revision: i64) -> usize {
         let versions = self.versions();
         let reached = versions.partition_point(|version| version.main <= compact_revision);
@@ -83,35 +92,37 @@ impl History {
         if newest.is_deletion() && newest.main < compact_revision { reached } else { reached - 1 }
     }
 
-    /// What remains without the `forgotten` oldest versions. This keeps them all, unless so many others remain that they stay where
-    /// they are.
+    /// Returns what remains without the `forgotten` oldest versions. Usually the remaining versions are copied and
+    /// `self` is unchanged. If the history is long and more than half of it remains, the old versions are only marked
+    /// as forgotten in `self`, and the result is `Remains::Everything`.
     pub(super) fn without(&mut self, forgotten: usize) -> Remains {
-        if let Self::Many(versions, before) = self
+        if let Self::Many { versions, forgotten: before } = self
             && versions.len() > FEW
             && *before + forgotten < versions.len() / 2
         {
             *before += forgotten;
             return Remains::Everything;
         }
+
         match &self.versions()[forgotten..] {
             _ if forgotten == 0 => Remains::Everything,
             [] => Remains::Nothing,
             [only] => Remains::Something(Self::One(*only)),
-            rest => Remains::Something(Self::Many(rest.to_vec(), 0)),
+            rest => Remains::Something(Self::Many { versions: rest.to_vec(), forgotten: 0 }),
         }
     }
 
-    /// Takes the versions; the newest one stays in their place.
+    /// Moves the history out, and leaves only its newest version in `self`.
     pub(super) fn take(&mut self) -> Self {
         let newest = *self.newest();
         mem::replace(self, Self::One(newest))
     }
 
-    /// Memory of its own, bytes.
+    /// Returns the heap memory of the history, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             Self::One(_) => 0,
-            Self::Many(versions, _) => versions.capacity() * size_of::<Version>(),
+            Self::Many { versions, .. } => versions.capacity() * size_of::<Version>(),
         }
     }
 }

@@ -1,12 +1,13 @@
-//! A sorted list of keys in one buffer: no allocation per key, and a search that touches few cache lines.
+//! A sorted list of keys in a single buffer. It needs no allocation per key, and a search touches few cache lines.
 //!
-//! Owns the bytes and their order. Does not own a bound: a node splits before its list grows long.
-//! Invariant: `ends` rises, its last element is the buffer's length, and keys rise strictly.
+//! The keys are strictly increasing. `ends` holds the offset at which each key ends, so its last element is the length
+//! of the buffer. The list has no size limit of its own, because a tree node splits before its list grows long.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
-/// Makes room in small steps: a node lives long and is mostly full, so doubling would waste up to half of it.
+/// Reserves room for `additional` elements, growing the list in small steps. Nodes live long and are mostly full, so
+/// doubling the capacity would waste up to half of it.
 pub(super) fn make_room<T>(list: &mut Vec<T>, additional: usize) {
     if list.capacity() - list.len() < additional {
         list.reserve_exact(additional.max(list.len() / 8).max(2));
@@ -37,7 +38,7 @@ impl KeyList {
         &self.bytes[self.start(position)..self.ends[position] as usize]
     }
 
-    /// The position of a key, or where it would be inserted.
+    /// Returns `Ok` with the position of a key, or `Err` with the position at which it would be inserted.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
@@ -51,12 +52,12 @@ impl KeyList {
         Err(low)
     }
 
-    /// How many keys are below `key`.
+    /// Returns the number of keys below `key`.
     pub(super) fn below(&self, key: &[u8]) -> usize {
         self.search(key).unwrap_or_else(|position| position)
     }
 
-    /// How many keys are at or below `key`.
+    /// Returns the number of keys at or below `key`.
     pub(super) fn up_to(&self, key: &[u8]) -> usize {
         self.search(key).map_or_else(|position| position, |position| position + 1)
     }
@@ -67,6 +68,7 @@ impl KeyList {
         self.bytes.resize(old_length + key.len(), 0);
         self.bytes.copy_within(start..old_length, start + key.len());
         self.bytes[start..start + key.len()].copy_from_slice(key);
+
         make_room(&mut self.ends, 1);
         let length = u32::try_from(key.len()).expect("a key is shorter than 4 GiB");
         self.ends.insert(position, start as u32);
@@ -85,7 +87,7 @@ impl KeyList {
         }
     }
 
-    /// A copy of the keys for which `keep` says so, in memory of exactly their size.
+    /// Returns a copy of the keys at the positions for which `keep` returns true, without spare capacity.
     pub(super) fn copy_kept(&self, keep: impl Fn(usize) -> bool) -> Self {
         let kept = || (0..self.len()).filter(|&position| keep(position));
         let mut bytes = Vec::with_capacity(kept().map(|position| self.get(position).len()).sum());
@@ -97,12 +99,12 @@ impl KeyList {
         Self { bytes, ends }
     }
 
-    /// Memory of its own, bytes.
+    /// Returns the heap memory of the list, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.bytes.capacity() + self.ends.capacity() * size_of::<u32>()
     }
 
-    /// A copy of some of the keys, in memory of exactly their size.
+    /// Returns a copy of the keys at the positions in `range`, without spare capacity.
     fn copy(&self, range: Range<usize>) -> Self {
         let (start, end) = (self.start(range.start), self.start(range.end));
         Self {
@@ -111,7 +113,7 @@ impl KeyList {
         }
     }
 
-    /// Cuts the list in two.
+    /// Removes the keys from `position` on and returns them as a new list.
     pub(super) fn split_off(&mut self, position: usize) -> Self {
         let right = self.copy(position..self.len());
         self.bytes.truncate(self.start(position));
@@ -120,7 +122,7 @@ impl KeyList {
         right
     }
 
-    /// Adds a list whose keys are all above these.
+    /// Appends the keys of `other`, which must all be greater than the keys of this list.
     pub(super) fn append(&mut self, other: &Self) {
         let base = self.bytes.len() as u32;
         self.bytes.reserve_exact(other.bytes.len());

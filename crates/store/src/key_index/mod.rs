@@ -1,8 +1,10 @@
-//! The index of all keys in memory: key → its versions → where each lies in the revision log.
+//! The in-memory index of all keys. It maps each key to its versions, and each version to its record in the revision
+//! log.
 //!
-//! Owns the order of keys, their histories and the counts of live keys. Does not own the bytes of values, nor which
-//! revision is the compacted one. Invariant: a key in the index has at least one version, its versions are in strictly
-//! rising revision order, and every count of a subtree equals the live keys below it.
+//! The index keeps the keys in order and counts the *live* keys, whose newest version is not a deletion. It holds no
+//! values, and the compact revision is an argument from the caller. Every key in the index has at least one version, a
+//! key's versions are in strictly increasing revision order, and the count stored for a subtree equals the number of
+//! live keys in it.
 
 mod history;
 mod keys;

@@ -1,31 +1,31 @@
-//! Memory of the index that waits to be given back.
-//!
-//! Owns how much there is. Does not own the pace. Invariant: `bytes` is what the leaves take.
+//! Deferred freeing of index memory. A compaction puts the leaves that it replaces into a queue, and the owner of the
+//! queue decides how fast they are freed.
 
 use super::tree::Leaf;
 use std::collections::VecDeque;
 
-/// Memory of an index that it needs no more. It is given back when its owner asks for it: gigabytes at once keep the
-/// machine busy, and where it is a virtual one even hold it up.
+/// Memory that the index has stopped using. It is freed only on request, because freeing gigabytes at once keeps the
+/// machine busy and can even stall a virtual machine.
 #[derive(Default)]
 pub struct Spent {
     leaves: VecDeque<Leaf>,
+    /// Total heap memory of `leaves`.
     bytes: usize,
 }
 
 impl Spent {
-    /// Takes a leaf that has left the index.
+    /// Adds a leaf that was removed from the index.
     pub(super) fn push(&mut self, leaf: Leaf) {
         self.bytes += leaf.heap_bytes();
         self.leaves.push_back(leaf);
     }
 
-    /// What is held, bytes.
+    /// Returns the number of bytes that wait to be freed.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Gives back about `bytes` of it, the oldest first.
+    /// Frees about `bytes` bytes, starting with the oldest leaves.
     pub fn give_back(&mut self, bytes: usize) {
         let rest = self.bytes.saturating_sub(bytes);
         while self.bytes > rest
@@ -34,6 +34,7 @@ impl Spent {
             self.bytes -= leaf.heap_bytes();
         }
         if self.leaves.is_empty() {
+            debug_assert_eq!(self.bytes, 0, "`bytes` is the sum over the leaves");
             self.leaves = VecDeque::new();
         }
     }

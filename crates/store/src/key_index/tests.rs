@@ -1,4 +1,4 @@
-//! The index against a plain ordered map, and the rules of compaction one by one.
+//! Compares the index with a plain ordered map, and tests each rule of compaction.
 
 use super::{KeyIndex, Spent, Version};
 use crate::range::{KeyRange, RangeEnd};
@@ -176,8 +176,8 @@ fn index_equals_an_ordered_map_under_random_operations() {
     }
 }
 
-/// Keys that are deleted and compacted leave nothing behind, so that the index does not grow with the past. The allocator gives
-/// freed memory back slowly: some virtual machines stall when millions of keys are given back at once.
+/// Keys that are deleted and compacted leave nothing in the index, so it does not grow over time. Their memory is freed
+/// gradually, because some virtual machines stall when millions of keys are freed at once.
 #[test]
 fn index_shrinks_to_nothing_when_every_key_is_deleted_and_compacted() {
     for seed in 0..3 {
@@ -238,7 +238,7 @@ fn index_keeps_order_and_counts_for_rising_and_falling_keys() {
     }
 }
 
-/// What stays of one key after a compaction.
+/// Checks that exactly the `expected` versions of a key remain after a compaction.
 fn check_prune(versions: &[Version], compact_revision: i64, expected: &[Version]) {
     let (mut index, mut spent) = (KeyIndex::new(), Spent::default());
     for &version in versions {
@@ -285,7 +285,7 @@ fn an_older_version_is_refused() {
     index.append(b"key", put(4, 1));
 }
 
-/// Most of its versions stay where they are, so that a compaction does not take as long as the key's history.
+/// Most of the key's versions stay in place, so the time of a compaction does not grow with the length of the history.
 #[test]
 fn a_key_with_many_versions_is_compacted_again_and_again() {
     for seed in 0..20 {

@@ -1,8 +1,11 @@
-//! The ordered tree: keys and histories in leaves, counts of live keys in the nodes above them.
+//! The key index as a B+ tree. Leaves hold the keys and their histories. Inner nodes also count the live keys in each
+//! child, so the keys of a range can be counted in O(log n). The rules for the versions of a key are in `history`.
 //!
-//! Owns how the tree grows, splits and shrinks. Does not own what a version means (see `history`).
-//! Invariant: all leaves are equally deep; `separators[i]` is above every key of child `i` and not above any key of
-//! child `i + 1`; `live[i]` counts the live keys below child `i`.
+//! The tree keeps these invariants:
+//!
+//! - All leaves are at the same depth.
+//! - `separators[i]` is greater than every key in child `i`, and at most the first key in child `i + 1`.
+//! - `live[i]` is the number of live keys in child `i`.
 
 use super::history::{History, Remains};
 use super::keys::{KeyList, make_room};
@@ -14,16 +17,16 @@ use std::iter;
 use std::mem;
 use std::ops::ControlFlow;
 
-/// Keys of a leaf, at most.
+/// Maximum number of keys in a leaf.
 const LEAF_KEYS_MAX: usize = 64;
-/// Children of an inner node, at most.
+/// Maximum number of children of an inner node.
 const CHILDREN_MAX: usize = 64;
 /// A node with more bytes of keys than this splits before it is full, so that an insertion moves few bytes.
 const NODE_KEY_BYTES_MAX: usize = 16 << 10;
 /// Long keys do not split a node with fewer children than this.
 const CHILDREN_MIN_TO_SPLIT: usize = 4;
 
-/// What a walk shows each key and its versions to; it says whether to go on.
+/// A callback that a walk calls with each key and its versions. It returns whether the walk continues.
 type Visit<'a> = dyn FnMut(&[u8], &[Version]) -> ControlFlow<()> + 'a;
 
 /// An ordered index with subtree counts.
@@ -36,34 +39,35 @@ pub struct KeyIndex {
 }
 
 impl KeyIndex {
-    /// An empty index.
+    /// Creates an empty index.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Keys that exist at the head revision (their newest version is no deletion).
+    /// Returns the number of keys that exist at the head revision, that is, whose newest version is not a deletion.
     pub fn live(&self) -> u64 {
         self.live
     }
 
-    /// Keys held, deleted ones that compaction has not reached included.
+    /// Returns the number of keys, including deleted keys that are not yet compacted.
     pub fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Versions held, deletions included.
+    /// Returns the number of versions, including deletions.
     pub fn versions(&self) -> u64 {
         self.versions
     }
 
-    /// Adds the newest version of a key; answers the version that was newest before.
+    /// Adds the newest version of a key, and returns the key's previous version.
     ///
-    /// Panics when the key has a version that is not older: changes come in revision order.
+    /// Panics unless `version` is newer than all versions of the key, because changes arrive in revision order.
     pub fn append(&mut self, key: &[u8], version: Version) -> Option<Version> {
         let appended = self.root.append(key, version, Edge::Right);
         if let Some(split) = appended.split {
             self.root = Node::above(mem::take(&mut self.root), split);
         }
+
         self.live = changed(self.live, appended.live_change);
         self.versions += 1;
         if appended.previous.is_none() {
@@ -72,7 +76,7 @@ impl KeyIndex {
         appended.previous
     }
 
-    /// All versions of a key in revision order; empty when the key is unknown.
+    /// Returns all versions of a key in revision order, or an empty slice if the key is unknown.
     pub fn get(&self, key: &[u8]) -> &[Version] {
         let leaf = self.root.leaf(key);
         match leaf.keys.search(key) {
@@ -81,7 +85,7 @@ impl KeyIndex {
         }
     }
 
-    /// Keys of the range that exist at the head revision, in O(log n).
+    /// Counts the keys in the range that exist at the head revision, in O(log n).
     pub fn count_live(&self, range: &KeyRange) -> u64 {
         match &range.end {
             _ if range.is_empty() => 0,
@@ -91,13 +95,14 @@ impl KeyIndex {
         }
     }
 
-    /// Visits keys of the range in order, with their versions, until told to stop. To go on later, begin a range right
-    /// behind the last key: the key followed by a zero byte.
+    /// Calls `visit` with each key in the range and its versions, in key order, until `visit` breaks. To resume later,
+    /// start a range at the last key followed by a zero byte.
     pub fn walk(&self, range: &KeyRange, visit: &mut Visit<'_>) {
         self.walk_wanted(range, Wanted::All, visit);
     }
 
-    /// The same, but passes by keys that do not exist at the head revision, at next to no cost where there are many together.
+    /// Works like [`Self::walk`], but skips keys that do not exist at the head revision. Long runs of deleted keys cost
+    /// almost nothing, because subtrees without live keys are skipped as a whole.
     pub fn walk_live(&self, range: &KeyRange, visit: &mut Visit<'_>) {
         self.walk_wanted(range, Wanted::Live, visit);
     }
@@ -120,10 +125,13 @@ impl KeyIndex {
         }
     }
 
-    /// Drops what compaction at `compact_revision` makes unreachable, for at most `keys_max` keys (at least one) after
-    /// `after`. Of each key the newest version at or below `compact_revision` stays, unless it is a deletion below it;
-    /// all later versions stay. Answers the last key looked at, to go on from, or `None` at the end. The memory of what is
-    /// dropped goes to `spent`.
+    /// Does one step of a compaction at `compact_revision`. The step covers the keys after `after`, at most `keys_max`
+    /// but at least one. Returns the last key covered, which is `after` for the next step, or `None` at the end of the
+    /// index.
+    ///
+    /// Each key keeps all versions above `compact_revision`. It also keeps its newest version at or below that
+    /// revision, unless this is a deletion below it. `dead` is called with the location of each dropped version, and
+    /// the memory to be freed goes to `spent`.
     pub fn prune(
         &mut self,
         after: Option<&[u8]>,
@@ -142,9 +150,12 @@ impl KeyIndex {
             versions_removed: 0,
         };
         self.root.prune(after, &mut pruning);
+
         let Pruning { last, keys_removed, versions_removed, .. } = pruning;
         self.keys -= keys_removed;
         self.versions -= versions_removed;
+
+        // Shrink the tree while its root has at most one child.
         loop {
             match &mut self.root {
                 Node::Inner(inner) if inner.children.len() <= 1 => {
@@ -155,7 +166,8 @@ impl KeyIndex {
         }
     }
 
-    /// The record of a version moved. Answers whether the version (at `from`) is still there.
+    /// Updates the location of a version whose record moved from `from` to `to`. Returns false, and changes nothing, if
+    /// the index does not have this version at `from`.
     pub fn relocate(&mut self, key: &[u8], main: i64, sub: u32, from: Location, to: Location) -> bool {
         let leaf = self.root.leaf_mut(key);
         let Ok(position) = leaf.keys.search(key) else { return false };
@@ -163,6 +175,7 @@ impl KeyIndex {
         let Ok(found) = versions.binary_search_by_key(&(main, sub), |version| (version.main, version.sub)) else {
             return false;
         };
+
         let version = &mut versions[found];
         if version.location != from {
             return false;
@@ -174,41 +187,53 @@ impl KeyIndex {
     /// Panics unless every invariant of the tree holds.
     #[cfg(test)]
     pub(super) fn check(&self) {
-        let mut totals = (0, 0, 0);
+        let mut totals = Totals::default();
         self.root.check(None, None, &mut totals);
-        assert_eq!(totals, (self.keys, self.live, self.versions), "keys, live keys and versions");
+        let expected = Totals { keys: self.keys, live: self.live, versions: self.versions };
+        assert_eq!(totals, expected, "keys, live keys and versions");
     }
 }
 
-/// Where in the tree a node lies: only along the right edge do appended keys fill leaves for good.
+/// The counts that `check` recomputes from the leaves.
+#[cfg(test)]
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Totals {
+    keys: u64,
+    live: u64,
+    versions: u64,
+}
+
+/// Whether a node is on the right edge of the tree. When a key is appended at the right edge, a full node splits off
+/// only its last entry, so that keys inserted in ascending order leave full nodes. Other splits are in the middle.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edge {
     Right,
     Inside,
 }
 
-/// Which keys a walk shows.
+/// The keys that a walk visits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     All,
-    /// Those that exist at the head revision.
+    /// Only the keys that exist at the head revision.
     Live,
 }
 
-/// What an insertion did to a subtree.
+/// The effect of an insertion on a subtree.
 struct Appended {
     previous: Option<Version>,
     live_change: i64,
     split: Option<Split>,
 }
 
-/// The right part of a node that was full. `separator` is above all keys that stayed and not above any that left.
+/// The right part of a node that was split. `separator` is greater than all keys in the left part, and at most the
+/// first key in `right`.
 struct Split {
     separator: Vec<u8>,
     right: Node,
 }
 
-/// One call of `prune` on its way through the tree.
+/// The arguments and running totals of one call of `prune`.
 struct Pruning<'a> {
     compact_revision: i64,
     keys_left: usize,
@@ -243,7 +268,7 @@ impl Default for Node {
 }
 
 impl Node {
-    /// A new root over a root that was split.
+    /// Creates a new root above the two parts of a root that was split.
     fn above(left: Self, split: Split) -> Self {
         let mut separators = KeyList::default();
         separators.insert(0, &split.separator);
@@ -278,9 +303,10 @@ impl Node {
         }
     }
 
-    /// Live keys below `key`.
+    /// Counts the live keys that are less than `key`.
     fn live_below(&self, key: &[u8]) -> u64 {
-        let (mut node, mut count) = (self, 0);
+        let mut node = self;
+        let mut count = 0;
         loop {
             match node {
                 Self::Leaf(leaf) => return count + leaf.live_before(leaf.keys.below(key)),
@@ -339,7 +365,8 @@ impl Node {
         }
     }
 
-    /// Whether two neighbours fill no more than half a node together: then one of them is enough for a long time.
+    /// Returns whether this node and its right sibling together fill at most half a node. If so, they can be merged
+    /// without having to split again soon.
     fn fits_with(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => {
@@ -354,7 +381,7 @@ impl Node {
         }
     }
 
-    /// Takes the right neighbour in.
+    /// Merges the right sibling into this node. `separator` is the parent's separator between the two.
     fn merge(&mut self, separator: &[u8], right: Self) {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => {
@@ -373,7 +400,7 @@ impl Node {
     }
 
     #[cfg(test)]
-    fn check(&self, low: Option<&[u8]>, high: Option<&[u8]>, totals: &mut (u64, u64, u64)) {
+    fn check(&self, low: Option<&[u8]>, high: Option<&[u8]>, totals: &mut Totals) {
         let in_bounds = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
         match self {
             Self::Leaf(leaf) => {
@@ -383,9 +410,9 @@ impl Node {
                     assert!(in_bounds(leaf.keys.get(position)), "a key lies between its separators");
                     assert!(position == 0 || leaf.keys.get(position - 1) < leaf.keys.get(position), "keys rise");
                     assert!(!history.versions().is_empty(), "a key has a version");
-                    totals.0 += 1;
-                    totals.1 += u64::from(history.is_live());
-                    totals.2 += history.versions().len() as u64;
+                    totals.keys += 1;
+                    totals.live += u64::from(history.is_live());
+                    totals.versions += history.versions().len() as u64;
                 }
             }
             Self::Inner(inner) => {
@@ -428,6 +455,7 @@ impl Leaf {
                 self.keys.insert(position, key);
                 make_room(&mut self.histories, 1);
                 self.histories.insert(position, History::One(version));
+
                 let count = self.histories.len();
                 let full = count > LEAF_KEYS_MAX || (self.keys.byte_length() > NODE_KEY_BYTES_MAX && count > 1);
                 let at = if edge == Edge::Right && position + 1 == count { count - 1 } else { count / 2 };
@@ -451,6 +479,8 @@ impl Leaf {
         if pruning.keys_left == 0 && count > 0 {
             pruning.last = Some(self.keys.get(from + count - 1).to_vec());
         }
+
+        // Count the versions to drop first, so that a leaf without any is left untouched.
         let mut forgotten = [0; LEAF_KEYS_MAX];
         let (mut versions_removed, mut keys_removed) = (0, 0);
         for (history, forgotten) in iter::zip(&self.histories, &mut forgotten).skip(from).take(count) {
@@ -463,7 +493,8 @@ impl Leaf {
         }
         pruning.versions_removed += versions_removed as u64;
         pruning.keys_removed += keys_removed as u64;
-        // Made anew: the memory of the old leaf is given back when there is time for it.
+
+        // Build a new leaf instead of editing the old one, so that the old leaf's memory can be freed later.
         let mut old = mem::take(self);
         let mut kept = [true; LEAF_KEYS_MAX];
         self.histories.reserve_exact(old.histories.len() - keys_removed);
@@ -481,7 +512,7 @@ impl Leaf {
         pruning.spent.push(old);
     }
 
-    /// Memory of its own, bytes.
+    /// Returns the heap memory of the leaf, in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         let histories: usize = self.histories.iter().map(History::heap_bytes).sum();
         self.keys.heap_bytes() + self.histories.capacity() * size_of::<History>() + histories
@@ -495,6 +526,8 @@ impl Inner {
         let child_edge = if is_last { edge } else { Edge::Inside };
         let mut appended = self.children[position].append(key, version, child_edge);
         self.live[position] = changed(self.live[position], appended.live_change);
+
+        // If the child was split, adopt its right part. That may in turn split this node.
         if let Some(split) = appended.split.take() {
             let right_live = split.right.live();
             self.live[position] -= right_live;
@@ -503,6 +536,7 @@ impl Inner {
             self.separators.insert(position, &split.separator);
             make_room(&mut self.children, 1);
             self.children.insert(position + 1, split.right);
+
             let count = self.children.len();
             let full = count > CHILDREN_MAX
                 || (self.separators.byte_length() > NODE_KEY_BYTES_MAX && count >= CHILDREN_MIN_TO_SPLIT);
@@ -512,7 +546,7 @@ impl Inner {
         appended
     }
 
-    /// Children from `position` on leave; the separator before them goes up.
+    /// Moves the children from `position` on into a new node. The separator before them moves up to the parent.
     fn split(&mut self, position: usize) -> Split {
         let separators = self.separators.split_off(position);
         let separator = self.separators.get(position - 1).to_vec();
@@ -527,6 +561,7 @@ impl Inner {
     fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
         let first = after.map_or(0, |after| self.separators.up_to(after));
         let mut position = first;
+        // Only the first child can hold keys at or before `after`.
         let mut starts = iter::once(after).chain(iter::repeat(None));
         while position < self.children.len() && pruning.keys_left > 0 {
             self.children[position].prune(starts.next().flatten(), pruning);
@@ -535,9 +570,10 @@ impl Inner {
         self.tidy(first.saturating_sub(1), position);
     }
 
-    /// Removes empty children and merges small neighbours between `first` and `end`.
+    /// Removes empty children and merges small siblings, among the children at positions `first..end`.
     fn tidy(&mut self, first: usize, end: usize) {
-        let (mut position, mut left) = (first, end - first);
+        let mut position = first;
+        let mut left = end - first;
         while left > 0 {
             left -= 1;
             if self.children[position].is_empty() {
@@ -558,13 +594,14 @@ impl Inner {
     }
 }
 
-/// A count after a change to what it counts.
+/// Returns a count of live keys with `change` added.
 fn changed(live: u64, change: i64) -> u64 {
     live.checked_add_signed(change).expect("a count of live keys covers the key that changed")
 }
 
-/// The shortest key above `left` and not above `right`, where `left < right`.
+/// Returns the shortest key that is greater than `left` and at most `right`. Requires `left < right`.
 fn shortest_separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
+    debug_assert!(left < right, "the keys of a leaf are strictly sorted");
     let shared = iter::zip(left, right).take_while(|(a, b)| a == b).count();
     &right[..shared + 1]
 }

@@ -1,24 +1,25 @@
-//! One version of a key. Owns the numbers and their encoding; a deletion is the version whose count is 0.
+//! The metadata of one version of a key, and its encoding as an `mvccpb.KeyValue`. A deletion is a version whose
+//! `version` counter is 0.
 
 use crate::encode::{TAG_KEY, put_bytes, put_int};
 use crate::revision::Revision;
 use crate::revlog::{LoadedEntry, Location};
 use bytes::BufMut;
 
-/// One version of a key, as far as no disk is needed to know it.
+/// The metadata of one version of a key, which is available without reading the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Version {
-    /// The revision that wrote it (`mod_revision`).
+    /// The revision that wrote this version (`mod_revision`).
     pub main: i64,
-    /// Its place within that revision.
+    /// The position of the change within that revision.
     pub sub: u32,
     /// The revision that created the key; 0 for a deletion.
     pub create_revision: i64,
-    /// Writes since creation, from 1; 0 marks a deletion.
+    /// Number of writes since the key was created, starting at 1. The value 0 marks a deletion.
     pub version: i64,
-    /// The lease it is attached to; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     pub lease: i64,
-    /// Its record.
+    /// The location of this version's record in the revision log.
     pub location: Location,
 }
 
@@ -35,22 +36,22 @@ impl From<&LoadedEntry<'_>> for Version {
 }
 
 impl Version {
-    /// The deletion of a key at a revision, without a record yet.
+    /// Returns the version for a deletion at `revision`. Its location is not set yet.
     pub(crate) fn deletion(revision: Revision) -> Self {
         Self { main: revision.main, sub: revision.sub as u32, ..Self::default() }
     }
 
-    /// Its place in history.
+    /// Returns the main and sub revision of this version.
     pub(crate) fn revision(&self) -> Revision {
         Revision { main: self.main, sub: self.sub.into() }
     }
 
-    /// Whether this version says that the key is gone.
+    /// Returns whether this version is a deletion (a tombstone).
     pub fn is_deletion(&self) -> bool {
         self.version == 0
     }
 
-    /// Appends its encoded `mvccpb.KeyValue`. That of a deletion holds the key only.
+    /// Appends this version to `out` as an encoded `mvccpb.KeyValue`. For a deletion, only the key is encoded.
     pub(crate) fn put_key_value(&self, out: &mut impl BufMut, key: &[u8], value: &[u8]) {
         put_bytes(out, TAG_KEY, key);
         if !self.is_deletion() {

@@ -1,8 +1,8 @@
-//! What is known of the soundness of a segment's file, and the records that are read in place of broken ones.
+//! Tracks damage to a segment's file, and holds the patches that are read in place of broken records.
 //!
-//! Owns the patches: records that another member gave, whole, because the file does not hold them any more. Does not own
-//! their verification (`crate::record_repair`). Invariant: a patch is byte for byte what the log's writer once wrote at its place, so
-//! that nobody who reads the segment can tell it from the file. It lives in memory until the segment is rewritten.
+//! A *patch* is an intact copy of a broken record that another member has supplied, and that `crate::record_repair` has
+//! verified. It is byte for byte what the log's writer once wrote at that offset, so readers cannot distinguish it from
+//! the file. Patches stay in memory until the segment is rewritten.
 
 use crate::error::DiskError;
 use bytes::Bytes;
@@ -11,20 +11,20 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
-/// Reads the file as it is.
+/// A callback that fills a buffer with the raw bytes of the file at an offset.
 type FillFromFile<'a> = dyn Fn(&mut [u8], u64) -> Result<(), DiskError> + 'a;
 
-/// A segment's condition.
+/// The known damage of a segment, and its patches.
 #[derive(Default)]
 pub(crate) struct Condition {
-    /// Something could not be read since the segment was last looked through.
+    /// Whether a read has found damage since the segment was last examined.
     is_suspect: AtomicBool,
-    /// The file is broken somewhere: its live records are to move into a new one.
+    /// Whether the damaged file was examined, so that its live records can and should be moved to a new file.
     is_worn: AtomicBool,
-    /// Moves that failed at a broken record.
-    moves_in_vain: AtomicU32,
+    /// Number of rewrites of this segment that failed at a broken record.
+    failed_moves: AtomicU32,
     is_patched: AtomicBool,
-    /// By offset.
+    /// The patches, keyed by their offset in the segment.
     patches: Mutex<BTreeMap<u64, Bytes>>,
 }
 
@@ -41,19 +41,21 @@ impl Condition {
         self.is_worn.load(Acquire)
     }
 
-    /// Somebody looked the segment through, and knows what is broken in it.
+    /// Records that the segment was examined and that none of its live records still needs repair. The segment can then
+    /// be rewritten.
     pub(crate) fn looked_through(&self) {
         self.is_worn.store(true, Release);
         self.is_suspect.store(false, Release);
     }
 
-    /// Its records could not be moved, so it has to be looked through again. Answers how often that happened.
+    /// Records that a rewrite failed at a broken record, so the segment must be examined again. Returns the number of
+    /// such failures so far.
     pub(super) fn moved_in_vain(&self) -> u32 {
         self.is_worn.store(false, Release);
-        self.moves_in_vain.fetch_add(1, Release) + 1
+        self.failed_moves.fetch_add(1, Release) + 1
     }
 
-    /// From here on these bytes are read at `offset`.
+    /// Adds a patch. Later reads at `offset` return `record` instead of the file's bytes.
     pub(crate) fn patch(&self, offset: u32, record: Bytes) {
         self.patches.lock().insert(offset.into(), record);
         self.is_patched.store(true, Release);
@@ -63,10 +65,12 @@ impl Condition {
         self.is_patched.load(Acquire)
     }
 
-    /// Fills `target` with the segment's bytes from `offset` on. What is patched is never asked of the file.
+    /// Fills `target` with the segment's bytes from `offset` on. Patched ranges are never read from the file.
     pub(super) fn fill(&self, target: &mut [u8], offset: u64, from_file: &FillFromFile<'_>) -> Result<(), DiskError> {
         let patches = self.patches.lock();
         let end = offset + target.len() as u64;
+
+        // A patch that begins before `offset` may reach into the range.
         let first = patches.range(..=offset).next_back().map_or(0, |(&start, _)| start);
         let mut position = offset;
         for (&start, patch) in patches.range(first..end) {

@@ -1,22 +1,23 @@
-//! What a segment holds, in sixteen bytes: by them two members find that they have the same one, without reading it.
+//! A 16-byte digest of a segment's records, by which two members detect that they have the same segment without reading
+//! it.
 //!
-//! Owns the digest of a segment's records, taken of their checksums while it grows. Does not own where it is kept (the
-//! checkpoint). Invariant: members that applied the same log have equal digests exactly where their segments hold the same
-//! records; one record that differs by accident shows, but for one case in 2^32.
+//! The digest is computed from the checksums of the records while the segment grows, and is stored in the checkpoint.
+//! Members that applied the same log have equal digests exactly for the segments that hold the same records. A record
+//! that differs by accident changes the digest, except with a probability of 2^-32.
 
 use bytes::Bytes;
 
-/// Bytes of a digest.
+/// Length of a digest in bytes.
 pub(crate) const CONTENTS_BYTES: usize = 16;
-/// A record begins with its checksum.
+/// Length of the checksum with which each record begins.
 const CHECKSUM_BYTES: usize = 4;
 
 /// The first half of the BLAKE3 of the checksums of a segment's records, in their order.
 #[derive(Debug)]
 pub(crate) enum Contents {
-    /// More records may come.
+    /// The hash state of a segment that can still get more records.
     Growing(Box<blake3::Hasher>),
-    /// There are no more. `None`: an older release wrote the segment.
+    /// The final digest of a sealed segment. It is `None` if an older release wrote the segment.
     Sealed(Option<[u8; CONTENTS_BYTES]>),
 }
 
@@ -27,26 +28,26 @@ impl Default for Contents {
 }
 
 impl Contents {
-    /// Of a sealed segment, as its checkpoint names it.
+    /// Restores the digest of a sealed segment from the bytes in its checkpoint.
     pub(crate) fn named(bytes: &[u8]) -> Self {
         Self::Sealed(bytes.try_into().ok())
     }
 
-    /// Counts the next record in.
+    /// Adds the next record to the digest.
     pub(crate) fn push(&mut self, record: &[u8]) {
         if let Self::Growing(hasher) = self {
             hasher.update(&record[..CHECKSUM_BYTES]);
         }
     }
 
-    /// No record comes any more.
+    /// Finalizes the digest after the last record.
     pub(crate) fn seal(&mut self) {
         if let Self::Growing(hasher) = self {
             *self = Self::Sealed(hasher.finalize().as_bytes().first_chunk().copied());
         }
     }
 
-    /// As a checkpoint names it; empty: not known, or not yet.
+    /// Returns the digest for a checkpoint. The result is empty if the digest is unknown or the segment is not sealed.
     pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Sealed(Some(digest)) => Bytes::copy_from_slice(digest),
@@ -54,7 +55,8 @@ impl Contents {
         }
     }
 
-    /// Whether the records so far are those that a checkpoint names so.
+    /// Returns whether the records added so far match the digest `named` from a checkpoint. An empty `named` matches
+    /// any records.
     pub(crate) fn are(mut self, named: &[u8]) -> bool {
         self.seal();
         named.is_empty() || self.encode() == named

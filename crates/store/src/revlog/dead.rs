@@ -1,8 +1,8 @@
-//! Which records of a segment compaction made unreachable.
+//! The set of a segment's records that compaction made unreachable, and its encoding in the checkpoint.
 //!
-//! Owns the set and its form in the checkpoint. It must be durable: a key's deletion may leave the log in one rewriting
-//! while older records of the key still lie in other segments, and without this set a start would bring them back.
-//! Does not own who dies. Invariant: a checkpoint that names a segment names all of its records that are dead.
+//! The set must be durable. A rewrite may remove the deletion of a key from the log while older records of the key
+//! remain in other segments, and without this set a restart would resurrect the key. So a checkpoint that lists a
+//! segment also lists all of its dead records.
 
 use super::record::Reader;
 use crate::encode::put_varint;
@@ -15,12 +15,12 @@ use std::sync::OnceLock;
 pub(super) struct DeadRecords {
     offsets: BTreeSet<u32>,
     bytes: u64,
-    /// Their form in the checkpoint, once it was asked for: most segments have the same dead in many checkpoints.
+    /// Cached result of `encode`. The dead records of most segments stay the same over many checkpoints.
     encoded: OnceLock<Bytes>,
 }
 
 impl DeadRecords {
-    /// Notes a record's death; a second time changes nothing. Answers the bytes that died.
+    /// Marks a record as dead. Returns its length, or 0 if it was already marked.
     pub(super) fn insert(&mut self, offset: u32, length: u32) -> u64 {
         if !self.offsets.insert(offset) {
             return 0;
@@ -30,12 +30,12 @@ impl DeadRecords {
         length.into()
     }
 
-    /// Bytes of the dead records.
+    /// Returns the total bytes of the dead records.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The form in the checkpoint.
+    /// Encodes the set for the checkpoint, as the varint differences between consecutive offsets.
     pub(super) fn encode(&self) -> Bytes {
         let encoded = self.encoded.get_or_init(|| {
             let mut out = Vec::with_capacity(self.offsets.len() * 2);
@@ -49,7 +49,8 @@ impl DeadRecords {
         encoded.clone()
     }
 
-    /// The offsets of an encoded set, rising; `None` when the bytes are none. Lengths are learned as records are met.
+    /// Decodes a set into its offsets in ascending order, or returns `None` if the bytes are invalid. The encoding has
+    /// no lengths; the caller learns them when it reads the records.
     pub(super) fn decode_offsets(bytes: &[u8]) -> Option<Vec<u32>> {
         let mut reader = Reader { bytes, position: 0 };
         let mut offsets = Vec::new();

@@ -1,7 +1,8 @@
-//! The index that ends a sealed segment: an entry per record, and a trailer that leads to it.
+//! The footer of a sealed segment: an index with one entry per record, followed by a trailer that locates the index.
 //!
-//! Owns these bytes. Does not own the records. Invariant: the footer is a function of the records before it, so that a
-//! broken one can be made again, and its length proves that none of them is missing.
+//! The footer is a function of the records before it. So a broken footer can be rebuilt, and the length of the rebuilt
+//! footer proves that no record is missing. Keys are prefix-compressed: `shared` is the number of leading bytes that a
+//! key has in common with the previous key.
 //!
 //! ```text
 //! entry:   shared·2 + deletion varint | suffix length varint | suffix | main - previous main varint | sub varint
@@ -18,7 +19,8 @@ use std::iter;
 pub(crate) const TRAILER_BYTES: usize = 24;
 const TRAILER_MAGIC: [u8; 4] = *b"QIDX";
 
-/// A segment's footer while the segment grows. It is always smaller than the records that it describes.
+/// Builds the footer of a segment while records are appended. The footer is always smaller than the records that it
+/// describes.
 #[derive(Default)]
 pub(crate) struct FooterBuilder {
     bytes: Vec<u8>,
@@ -43,13 +45,14 @@ impl FooterBuilder {
             put_varint(bytes, fields.version as u64);
             put_varint(bytes, fields.lease as u64);
         }
+
         self.last_key.truncate(shared);
         self.last_key.extend_from_slice(suffix);
         self.last_main = revision.main;
         self.count += 1;
     }
 
-    /// The entries so far.
+    /// Returns the encoded entries added so far.
     pub(crate) fn entries(&self) -> &[u8] {
         &self.bytes
     }
@@ -62,10 +65,11 @@ impl FooterBuilder {
         self.count
     }
 
-    /// Footer and trailer, to be written behind the records, which end at `records_end`.
+    /// Returns the footer with its trailer, to be written after the records, which end at offset `records_end`.
     pub(crate) fn finish(&self, records_end: u32) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes.len() + TRAILER_BYTES);
         bytes.extend_from_slice(&self.bytes);
+
         let length = u32::try_from(self.bytes.len()).expect("a footer is smaller than its records");
         for number in [records_end, length, self.count, crc32c::crc32c(&self.bytes)] {
             bytes.extend_from_slice(&number.to_le_bytes());
@@ -77,7 +81,7 @@ impl FooterBuilder {
     }
 }
 
-/// Where the footer lies, and what it must be.
+/// The position, entry count and checksum of a footer.
 pub(crate) struct Trailer {
     pub(crate) footer_offset: u32,
     pub(crate) footer_length: u32,
@@ -86,7 +90,7 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
-    /// Reads a trailer of `TRAILER_BYTES`; `None` when it is broken.
+    /// Decodes a trailer of `TRAILER_BYTES` bytes. Returns `None` if it is broken.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let is_sound = bytes[16..20] == TRAILER_MAGIC && crc32c::crc32c(&bytes[..20]) == u32_at(bytes, 20);
         is_sound.then(|| Self {
@@ -118,12 +122,13 @@ pub(crate) struct FooterCursor {
 }
 
 impl FooterCursor {
-    /// Before the first entry of a segment whose first record lies at `first_offset`.
+    /// Creates a cursor before the first entry, for a segment whose first record is at `first_offset`.
     pub(crate) fn new(first_offset: u32) -> Self {
         Self { offset: first_offset, ..Self::default() }
     }
 
-    /// Where the record of the next entry begins; after the last entry, where the records end.
+    /// Returns the offset of the next entry's record. After the last entry, this is the offset at which the records
+    /// end.
     pub(crate) fn offset(&self) -> u32 {
         self.offset
     }
@@ -132,7 +137,7 @@ impl FooterCursor {
         self.position == entries.len()
     }
 
-    /// The next entry; `None` when it cannot be read. The caller has asked `is_at_end`.
+    /// Returns the next entry, or `None` if it cannot be decoded. The caller must check `is_at_end` first.
     pub(crate) fn next(&mut self, entries: &[u8]) -> Option<FooterEntry<'_>> {
         let mut reader = Reader { bytes: entries, position: self.position };
         let head = reader.varint()?;
@@ -149,6 +154,8 @@ impl FooterCursor {
             version = reader.varint()? as i64;
             lease = reader.varint()? as i64;
         }
+
+        // Advance the cursor only after the whole entry is decoded.
         let offset = self.offset;
         self.offset = offset.checked_add(length)?;
         self.position = reader.position;

@@ -1,8 +1,8 @@
-//! The writer of the revision log.
+//! The writer of the revision log. It keeps the list of segments and their dead records, and decides when a file may be
+//! deleted. The caller decides which records are dead.
 //!
-//! Owns the list of segments, what is dead in each, and which files may be deleted. Does not own what is alive.
-//! Invariant: a file that the latest durable checkpoint names is never changed below the length named, and never
-//! deleted; after an error of the disk nothing more is written.
+//! Crash safety rests on two rules. First, a file that the latest durable checkpoint lists is never deleted, and never
+//! changed below the listed length. Second, nothing more is written after a disk error.
 
 use super::dead::DeadRecords;
 use super::footer::FooterBuilder;
@@ -21,71 +21,75 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Sizes of the log.
+/// The size limits of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct RevLogConfig {
-    /// A segment is sealed when its records would grow beyond this, bytes. A longer record gets a segment for itself.
+    /// A segment is sealed when the next record would take it beyond this many bytes. A longer record gets a segment of
+    /// its own.
     pub segment_bytes: u32,
-    /// Appended bytes kept in memory before they are written to the file, bytes.
+    /// Number of appended bytes that are buffered in memory before they are written to the file.
     pub buffer_bytes: usize,
 }
 
-/// The writer. One owner.
+/// The single writer of a revision log. Readers use a [`SegmentSet`].
 pub struct RevLog {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: String,
     pub(super) config: RevLogConfig,
-    /// In revision order; all before `active`.
+    /// The sealed segments in revision order. All of them precede `active`.
     pub(super) sealed: Vec<Arc<Segment>>,
     pub(super) active: Option<Active>,
     /// Dead records of each segment in `sealed` and `active`.
     pub(super) dead: BTreeMap<u32, Arc<DeadRecords>>,
-    /// Of everything but `active` and what a rewriting has not put in place.
+    /// Cached sums over the segments. They exclude the length of `active`, and the outputs of a rewrite that have not
+    /// yet replaced their sources.
     pub(super) sizes: Sizes,
     pub(super) retired: Vec<Retired>,
     pub(super) leftovers: Leftovers,
     pub(super) rewriting: Option<Rewriting>,
-    /// Segments that are rewritten although most of them is alive.
+    /// Ids of segments that a defragmentation selected for rewriting, even if most of their records are live.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
-    /// Sealed since the last sync.
+    /// Segments that were sealed since the last sync.
     pub(super) unsynced: Vec<Arc<Segment>>,
-    /// Files were created since the folder was last synced.
+    /// Whether files were created since the folder was last synced.
     pub(super) names_changed: bool,
     last: Revision,
     view: Arc<SegmentSet>,
     has_failed: bool,
 }
 
-/// The segment that takes new records, with the footer that it will end in.
+/// The segment that receives new records, and the footer that is being built for it.
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
     pub(super) footer: FooterBuilder,
     synced_length: u64,
 }
 
-/// Files that nobody needs, and that could not be removed because they are open.
+/// Paths of unused files that could not be removed because they were still open.
 #[derive(Default)]
 pub(super) struct Leftovers {
-    /// To be tried again with the next checkpoint.
+    /// Files whose removal is retried after the next checkpoint.
     waiting: Vec<String>,
+    /// Files that `delete_file` may try to remove.
     due: Vec<String>,
 }
 
-/// A segment that was rewritten. Its file goes when no durable checkpoint names it and nothing leads to it.
+/// A segment that a rewrite has replaced. Its file is deleted once no durable checkpoint lists it and no location in
+/// the key index points into it.
 pub(super) struct Retired {
     pub(super) segment: Arc<Segment>,
     pub(super) named: Named,
 }
 
-/// Who may need the file of a retired segment.
+/// Whether a checkpoint lists a retired segment, so that a restart may need its file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Named {
-    /// A start from the latest checkpoint.
+    /// The latest checkpoint may list the segment.
     Yes,
-    /// The latest `sync` told a list without it, which is not known to be durable.
+    /// The latest sync left the segment out, but the checkpoint for that sync is not yet known to be durable.
     NotNext,
-    /// No start.
+    /// A checkpoint without the segment is durable, so no restart needs the file.
     No,
 }
 
@@ -96,12 +100,13 @@ impl Retired {
 }
 
 impl RevLog {
-    /// Opens the log as a checkpoint names it: cuts off what lies beyond, removes segments it does not name, and tells
-    /// every record that is not dead in revision order. With no segments it starts empty.
+    /// Opens the log with the `segments` that a checkpoint lists. Truncates each file to its listed length, removes
+    /// unlisted segments, and calls `entry` with every record that is not dead, in revision order. Without segments,
+    /// the log starts empty.
     ///
-    /// Of sealed segments only the footer is read; a broken one is made again when all records are whole. Anything
-    /// else that is missing or broken is an error. After an error the log on disk is as it was, but for such repairs
-    /// and cuts.
+    /// For a sealed segment only the footer is read. A broken footer is rebuilt if all records are intact. Any other
+    /// missing or broken data is an error. After an error, the files are unchanged except for such repairs and
+    /// truncations.
     pub fn open(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -116,22 +121,25 @@ impl RevLog {
         Self::opened(opening, config)
     }
 
-    /// The log that the segments make which were read. Removes others.
+    /// Creates the log from the segments that `opening` has read, and removes all other segment files.
     pub(crate) fn opened(opening: Opening, config: RevLogConfig) -> Result<Self, DiskError> {
         let Opening { disk, folder, last, dead, sealed, growing } = opening;
         disk.create_folder(&folder).map_err(|error| DiskError::io(&folder, error))?;
+
+        // Remove the files that the checkpoint does not list.
         let named: BTreeSet<String> = dead.keys().map(|&id| segment_path(&folder, id)).collect();
         let mut last_id = dead.last_key_value().map_or(0, |(&id, _)| id);
         let mut leftovers = Leftovers::default();
         for name in disk.list(&folder).map_err(|error| DiskError::io(&folder, error))? {
             let path = format!("{folder}/{name}");
-            let is_over = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
-            if is_over && !is_removed(&path, disk.remove(&path))? {
-                // Somebody reads it: no new segment may take its name.
+            let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
+            if is_unused && !is_removed(&path, disk.remove(&path))? {
+                // The file is still open, so no new segment may reuse its name.
                 last_id = last_id.max(segment_id(&name).unwrap_or(0));
                 leftovers.waiting.push(path);
             }
         }
+
         let mut log =
             Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
         log.active = growing.map(|(segment, footer)| Active { synced_length: segment.written(), segment, footer });
@@ -140,8 +148,8 @@ impl RevLog {
         Ok(log)
     }
 
-    /// A log that has no records, in place of one that cannot be read. Nothing may be appended to it. Its view leads to those of
-    /// the named files that can be opened, whatever state they are in.
+    /// Creates an empty, read-only log as a stand-in for a log that cannot be opened. Its view contains every listed
+    /// segment whose file can be opened, even a damaged one.
     pub(crate) fn without_records(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -149,7 +157,7 @@ impl RevLog {
         segments: &[SegmentRef],
     ) -> Self {
         let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
-        // Appending to it ends in an error: the files below the folder are not its own.
+        // `has_failed` makes every write fail, because the files in the folder belong to the damaged log.
         Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
     }
 
@@ -175,44 +183,46 @@ impl RevLog {
         }
     }
 
-    /// The segments for readers. Records appended later are readable through it as long as they fit its newest segment.
+    /// Returns the current segments for readers. Records that are appended later are readable through this view, too,
+    /// as long as they go into its newest segment.
     pub fn view(&self) -> Arc<SegmentSet> {
         self.view.clone()
     }
 
-    /// The newest revision appended; 0.0 when there is none.
+    /// Returns the revision of the newest record, or 0.0 if there is none.
     pub fn last_revision(&self) -> Revision {
         self.last
     }
 
-    /// Appends a record; readable at once, durable after `sync`.
+    /// Appends a record and returns its location. The record is readable at once, and durable after the next sync.
     ///
-    /// Panics when the revision is not above all others, or when the payload is no encoded `mvccpb.KeyValue`.
+    /// Panics unless the revision is above all others and the payload is an encoded `mvccpb.KeyValue`.
     pub fn append(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<Location, DiskError> {
         self.guarded(|log| log.append_record(revision, deletion, key_value))
     }
 
-    /// Makes everything durable and says what a checkpoint must name; see [`Syncing::finish`].
+    /// Makes all records durable and returns the segments that a checkpoint must list. See [`Syncing::finish`].
     pub fn sync(&mut self) -> Result<Vec<SegmentRef>, DiskError> {
         self.guarded(|log| log.begin_sync_all()?.finish())
     }
 
-    /// Hands what is in memory to the operating system, and all that takes longer to the caller. One at a time: before the
-    /// next one this one's end must be told, by [`Self::checkpointed`] or [`Self::fail`].
+    /// Writes the buffered records to the file, and leaves the slow fsyncs to the caller, who runs [`Syncing::finish`].
+    /// Only one sync may be in progress: the caller must report its end with [`Self::checkpointed`] or [`Self::fail`]
+    /// before it begins another.
     pub fn begin_sync(&mut self) -> Result<Syncing, DiskError> {
         self.guarded(Self::begin_sync_all)
     }
 
-    /// A sync that was begun failed: nothing more is written.
+    /// Records that a sync from [`Self::begin_sync`] failed. The log refuses all further writes.
     pub fn fail(&mut self) {
         self.has_failed = true;
     }
 
-    /// Compaction made this record unreachable: it is not told by the next `open` if it is still there. A record in a
-    /// segment that was rewritten, whose new place was told, needs no mark.
+    /// Marks a record that compaction made unreachable, so that `open` skips it even if it is still in a file. If a
+    /// rewrite has moved the record and reported its new location, the old location needs no mark.
     pub fn mark_dead(&mut self, location: Location) {
-        // While a rewriting is under way a record may have two places. Dead in only one of them it could come back:
-        // the deletion that ended its key may be dropped before its new place is told.
+        // During a rewrite a record may have two locations, and both must be marked. Otherwise a restart could
+        // resurrect the key, because its deletion may be dropped before the record's new location is reported.
         let copied = self.rewriting.as_ref().and_then(|rewriting| rewriting.copied_to(location));
         let is_placed = self.rewriting.as_ref().is_some_and(Rewriting::is_placed);
         if let Some(copied) = copied {
@@ -220,28 +230,29 @@ impl RevLog {
             let died = dead.insert(copied.offset, copied.length);
             self.sizes.dead_bytes += if is_placed { died } else { 0 };
         }
+
         if let Some(dead) = self.dead.get_mut(&location.segment) {
             self.sizes.dead_bytes += Arc::make_mut(dead).insert(location.offset, location.length);
         }
     }
 
-    /// Whether nothing can be written any more.
+    /// Returns whether the log refuses all writes.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// Whether a rewriting is under way.
+    /// Returns whether a rewrite is in progress.
     pub fn is_rewriting(&self) -> bool {
         self.rewriting.is_some()
     }
 
-    /// Bytes of records that are not dead.
+    /// Returns the total bytes of the records that are not dead.
     pub fn live_bytes(&self) -> u64 {
         let active = self.active.as_ref().map_or(0, |active| active.segment.record_bytes());
         (self.sizes.record_bytes + active).saturating_sub(self.sizes.dead_bytes)
     }
 
-    /// Bytes of all segment files, those included that wait for their deletion, and what is still in memory.
+    /// Returns the total bytes of all segments, including buffered records and files that wait for deletion.
     pub fn disk_bytes(&self) -> u64 {
         let active = self.active.as_ref().map_or(0, |active| active.segment.length());
         let outputs: u64 =
@@ -249,19 +260,21 @@ impl RevLog {
         self.sizes.file_bytes + active + outputs
     }
 
-    /// Bytes of files that only wait for the next checkpoint to be deleted.
+    /// Returns the total bytes of the files that can be deleted after the next checkpoint.
     pub fn retired_bytes(&self) -> u64 {
         self.sizes.retired_bytes
     }
 
-    /// A checkpoint with the segments of the latest `sync` is durable: files that only older ones named may go, and go.
+    /// Records that the checkpoint for the latest sync is durable, and deletes the files that only older checkpoints
+    /// listed.
     pub fn checkpointed(&mut self) -> Result<(), DiskError> {
         self.release_files();
         while self.delete_file()? {}
         Ok(())
     }
 
-    /// The same, but the files go one by one, with [`Self::delete_file`]: each takes the operating system its time.
+    /// Works like [`Self::checkpointed`], but deletes nothing. A deletion can be slow, so the caller deletes the files
+    /// one at a time with [`Self::delete_file`].
     pub fn release_files(&mut self) {
         for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::NotNext) {
             retired.named = Named::No;
@@ -270,7 +283,8 @@ impl RevLog {
         self.measure();
     }
 
-    /// Deletes one file that nobody needs; whether there was one. Its space is free when no view leads to it any more.
+    /// Deletes one unused file, and returns whether there was such a file. The disk space is freed once no view holds
+    /// the segment.
     pub fn delete_file(&mut self) -> Result<bool, DiskError> {
         self.guarded(|log| {
             let is_needed =
@@ -280,6 +294,7 @@ impl RevLog {
                 let Some(path) = log.leftovers.due.pop() else { return Ok(false) };
                 return log.remove_file(path).map(|()| true);
             };
+
             let path = log.retired[position].segment.path().to_owned();
             log.remove_file(path)?;
             log.retired.remove(position).segment.deleted();
@@ -288,7 +303,7 @@ impl RevLog {
         })
     }
 
-    /// Removes a file that nobody needs, or notes that it is open and has to wait.
+    /// Removes an unused file. If the file is still open, its removal is retried after the next checkpoint.
     pub(super) fn remove_file(&mut self, path: String) -> Result<(), DiskError> {
         if !is_removed(&path, self.disk.remove(&path))? {
             self.leftovers.waiting.push(path);
@@ -296,7 +311,8 @@ impl RevLog {
         Ok(())
     }
 
-    /// Refuses everything after the first failure: what a failed write or sync left on the disk is unknown.
+    /// Runs `act` unless an earlier operation has failed. After a failed write or sync, the contents of the files are
+    /// unknown, so the first error is final.
     pub(super) fn guarded<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
         if self.has_failed {
             let source = io::Error::other("nothing more is written after the disk failed");
@@ -336,6 +352,7 @@ impl RevLog {
         assert!(revision > self.last, "revision {revision:?} comes after {:?}", self.last);
         let fields = key_fields(deletion, key_value).expect("a payload is an encoded mvccpb.KeyValue");
         let length = (RECORD_OVERHEAD + key_value.len()) as u64;
+
         let is_full = self.active.as_ref().is_some_and(|active| {
             active.segment.record_bytes() > 0
                 && u64::from(active.segment.records_end()) + length > self.config.segment_bytes.into()
@@ -349,18 +366,20 @@ impl RevLog {
             self.active = Some(Active { segment, footer: FooterBuilder::default(), synced_length: 0 });
             self.renew_view();
         }
+
         let active = self.active.as_mut().expect("an active segment was made above");
         let (offset, length) =
             active.segment.append(revision.main, |buffer| encode(buffer, revision, deletion, key_value));
         active.footer.push(revision, deletion, &fields, length);
         self.last = revision;
+
         if active.segment.buffered() >= self.config.buffer_bytes {
             active.segment.flush()?;
         }
         Ok(Location { segment: active.segment.id(), offset, length })
     }
 
-    /// Ends the active segment; the next record begins another.
+    /// Seals the active segment. The next record starts a new segment.
     pub(super) fn seal_active(&mut self) -> Result<(), DiskError> {
         if let Some(active) = self.active.take() {
             let footer = active.footer.finish(active.segment.records_end());
@@ -383,15 +402,18 @@ impl RevLog {
             }
         }
         let names = std::mem::take(&mut self.names_changed).then(|| (self.disk.clone(), self.folder.clone()));
+
+        // The checkpoint for this sync does not list the segments that are retired so far.
         for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::Yes) {
             retired.named = Named::NotNext;
         }
+
         let dead = |segment: &Segment| self.dead.get(&segment.id()).cloned().unwrap_or_default();
         let references = self.ordered().map(|segment| (segment.reference(), dead(segment))).collect();
         Ok(Syncing { files, names, references })
     }
 
-    /// What there is, as `sync` says it, of which not all may be durable.
+    /// Returns the same list of segments as [`Self::sync`], but makes nothing durable.
     pub fn references(&self) -> Vec<SegmentRef> {
         let dead = |segment: &Segment| self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
         self.ordered().map(|segment| SegmentRef { dead_offsets: dead(segment), ..segment.reference() }).collect()

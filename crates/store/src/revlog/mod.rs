@@ -1,9 +1,12 @@
-//! The revision log: every change, in revision order, in segment files. `docs/formats.md` has the bytes.
+//! The revision log stores every change, in revision order, in the segment files of one folder. `docs/formats.md`
+//! describes the file format.
 //!
-//! Owns the segment files of one folder: appending, reading, sealing, and rewriting those with too little alive. Does
-//! not own which records are alive (the key index does) nor when anything becomes durable (the checkpoint's writer
-//! calls `sync`). Invariant: segments in their order hold strictly rising revisions; a sealed segment never changes;
-//! no byte is handed out whose checksum was not verified.
+//! New records are appended to the *active* segment. A full segment is *sealed* with a footer that indexes its records.
+//! Compaction marks records as *dead*, and a *rewrite* copies the live records of mostly dead segments into new
+//! segments. The key index decides which records are live, and the checkpoint writer decides when the log is synced.
+//!
+//! Revisions increase strictly along the ordered segments, and a sealed segment never changes. A record is returned
+//! only after its checksum has been verified.
 
 mod condition;
 mod contents;

@@ -1,12 +1,11 @@
-//! One record: its frame, and the few fields of its payload that the index needs.
-//!
-//! Owns the record's bytes. Does not own where they lie. Invariant: `decode` accepts exactly what `encode` wrote.
+//! The encoding of a record, and a parser for the few payload fields that the key index needs. `decode` accepts exactly
+//! the bytes that `encode` writes.
 //!
 //! ```text
 //! crc32c u32 | body length u32 | flags u8 | main u64 | sub u32 | payload
 //! ```
-//! Little endian; the checksum covers everything after itself, the body begins with the flags, flag bit 0 marks a
-//! deletion. All before the payload is of one length, so that a location tells how long the payload is.
+//! Numbers are little endian. The checksum covers all bytes after it, the body begins with the flags, and flag bit 0
+//! marks a deletion. The fields before the payload have a fixed size, so the payload's length follows from a location.
 
 use crate::encode::{u32_at, u64_at};
 use crate::revision::Revision;
@@ -14,38 +13,38 @@ use bytes::Bytes;
 use prost::encoding::decode_varint;
 use std::ops::Range;
 
-/// Checksum and length.
+/// Size of a record's frame, which consists of the checksum and the body length.
 pub(crate) const FRAME_BYTES: usize = 8;
-/// What a record has beside its payload, bytes.
+/// Number of bytes that a record has in addition to its payload.
 pub const RECORD_OVERHEAD: usize = FRAME_BYTES + 13;
 const FLAG_DELETION: u8 = 1;
-/// The longest record, so that offsets within a segment fit 32 bits with room for the segment's header.
+/// Maximum length of a record. It keeps offsets within a segment below 2^32, with room for the segment's header.
 const RECORD_BYTES_MAX: usize = (u32::MAX - 1024) as usize;
 
-/// Where a record lies.
+/// The position of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Location {
-    /// The segment.
+    /// Id of the segment.
     pub segment: u32,
-    /// The record's first byte in it.
+    /// Offset of the record in the segment.
     pub offset: u32,
-    /// The record's length with its frame, bytes.
+    /// Length of the record in bytes, including its frame.
     pub length: u32,
 }
 
-/// A record as read back, its checksum verified.
+/// A record that was read from the log and passed its checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its place in history.
+    /// The revision of the change.
     pub revision: Revision,
-    /// Whether it deletes the key.
+    /// Whether the change deletes the key.
     pub deletion: bool,
-    /// The encoded `mvccpb.KeyValue`; of a deletion it holds the key only.
+    /// The encoded `mvccpb.KeyValue`. For a deletion it holds only the key.
     pub key_value: Bytes,
 }
 
 impl Record {
-    /// The record as a segment holds it.
+    /// Returns the record's bytes as they are stored in a segment.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(RECORD_OVERHEAD + self.key_value.len());
         encode(&mut bytes, self.revision, self.deletion, &self.key_value);
@@ -53,24 +52,24 @@ impl Record {
     }
 }
 
-/// What start-up learns of a record: enough for the key index.
+/// The metadata of a record that is loaded at start-up to build the key index.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadedEntry<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// Its place in history.
+    /// The revision of the change.
     pub revision: Revision,
     /// The revision that created the key; 0 for a deletion.
     pub create_revision: i64,
-    /// Writes since creation; 0 for a deletion.
+    /// Number of writes since the key was created; 0 for a deletion.
     pub version: i64,
-    /// The lease; 0: none.
+    /// The key's lease, or 0 for none.
     pub lease: i64,
-    /// Where the record lies.
+    /// The position of the record in the log.
     pub location: Location,
 }
 
-/// A record's parts, its payload as a range of the record's bytes.
+/// A decoded record whose payload is given as a range within the record's bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Parts {
     pub(crate) revision: Revision,
@@ -79,7 +78,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// The record with a payload of its own, so that it keeps no larger buffer alive.
+    /// Returns the record with a copy of its payload, so that it does not keep a larger buffer alive.
     pub(crate) fn to_record(&self, bytes: &[u8]) -> Record {
         Record {
             revision: self.revision,
@@ -89,7 +88,7 @@ impl Parts {
     }
 }
 
-/// The fields of an encoded `mvccpb.KeyValue` that the index keeps. A deletion's are 0 but for the key.
+/// The fields of an encoded `mvccpb.KeyValue` that the index keeps. For a deletion, all numbers are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyFields<'a> {
     pub(crate) key: &'a [u8],
@@ -98,7 +97,7 @@ pub(crate) struct KeyFields<'a> {
     pub(crate) lease: i64,
 }
 
-/// Appends a record to a buffer and answers its length. Panics when the payload is too long for a segment.
+/// Appends a record to a buffer and returns its length. Panics if the payload is too long for a segment.
 pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, key_value: &[u8]) -> u32 {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; FRAME_BYTES]);
@@ -107,6 +106,8 @@ pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, k
     buffer.extend_from_slice(&revision.main.to_le_bytes());
     buffer.extend_from_slice(&sub.to_le_bytes());
     buffer.extend_from_slice(key_value);
+
+    // Fill in the frame. The checksum comes last, because it covers the length.
     let length = buffer.len() - start;
     assert!(length <= RECORD_BYTES_MAX, "a record of {length} bytes fits no segment");
     let body_length = (length - FRAME_BYTES) as u32;
@@ -116,12 +117,12 @@ pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, k
     length as u32
 }
 
-/// The length of the whole record, from its frame.
+/// Returns the length of the whole record that begins with `frame`.
 pub(crate) fn framed_length(frame: &[u8]) -> u64 {
     FRAME_BYTES as u64 + u64::from(u32_at(frame, 4))
 }
 
-/// Verifies and takes apart a record that fills `bytes`; the error says what is wrong with it.
+/// Verifies and decodes a record that fills `bytes` exactly. The error describes the defect.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, String> {
     if bytes.len() < RECORD_OVERHEAD {
         return Err(format!("a record of {} bytes, expected at least {RECORD_OVERHEAD}", bytes.len()));
@@ -139,7 +140,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, String> {
     })
 }
 
-/// Takes a record apart, whether or not its checksum is right; `None`: it is none.
+/// Decodes a record without verifying its checksum. Returns `None` if it is too short or has unknown flags.
 pub(crate) fn parts_of(bytes: &[u8]) -> Option<Parts> {
     let flags = *bytes.get(FRAME_BYTES)?;
     if flags & !FLAG_DELETION != 0 || bytes.len() < RECORD_OVERHEAD {
@@ -152,12 +153,13 @@ pub(crate) fn parts_of(bytes: &[u8]) -> Option<Parts> {
     })
 }
 
-/// Reads the fields of a payload; `None` when it is no encoded `mvccpb.KeyValue`.
+/// Parses the index fields of a payload. Returns `None` if the payload is not an encoded `mvccpb.KeyValue`.
 pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'_>> {
     let mut reader = Reader { bytes: key_value, position: 0 };
     let mut fields = KeyFields { key: &[], create_revision: 0, version: 0, lease: 0 };
     while reader.position < key_value.len() {
         let tag = reader.varint()?;
+        // A protobuf tag consists of a field number and a wire type. Other fields are skipped by their wire type.
         match (tag >> 3, tag & 7) {
             (0, _) => return None,
             (1, 2) => fields.key = reader.delimited()?,
@@ -174,7 +176,7 @@ pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'
     Some(if deletion { KeyFields { create_revision: 0, version: 0, lease: 0, ..fields } } else { fields })
 }
 
-/// Reads numbers and byte strings from a slice; `None` when it ends too early.
+/// A cursor that reads numbers and byte strings from a slice. Its methods return `None` if the slice ends too early.
 pub(crate) struct Reader<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) position: usize,

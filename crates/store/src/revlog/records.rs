@@ -1,8 +1,8 @@
-//! A pass over records in revision order: from some revision on, or those that a list of segments names and does not call dead.
+//! An iterator over records in revision order. It yields either all records from some revision on, or the records of a
+//! list of segment references, without those that the list marks as dead.
 //!
-//! Owns the passing over of dead records. Does not own which are dead (the list says it). Invariant: two passes over one list tell
-//! the same records, whatever the writer does in the meantime, because neither a sealed segment nor the part of a growing one
-//! that the list covers ever changes.
+//! Two iterations over the same list yield the same records, whatever the writer does in the meantime. This holds
+//! because a sealed segment never changes, and neither does the listed part of the active segment.
 
 use super::dead::DeadRecords;
 use super::footer::FooterCursor;
@@ -19,18 +19,18 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-/// A record without its bytes.
+/// The revision, kind and size of a record, without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordLength {
-    /// Its place in history.
+    /// The revision of the change.
     pub revision: Revision,
-    /// Whether it deletes the key.
+    /// Whether the change deletes the key.
     pub deletion: bool,
-    /// Length of the encoded key-value, bytes.
+    /// Length of the encoded key-value, in bytes.
     pub key_value_bytes: usize,
 }
 
-/// A segment that is to be passed over.
+/// A segment that remains to be read, with the offsets of the dead records to skip.
 struct Part {
     segment: Arc<Segment>,
     blocks: Blocks,
@@ -45,7 +45,7 @@ impl Part {
     }
 }
 
-/// A pass over records.
+/// An iterator over records in revision order.
 pub struct Records {
     parts: VecDeque<Part>,
     /// Records below this revision are left out.
@@ -53,7 +53,8 @@ pub struct Records {
 }
 
 impl Records {
-    /// Over the records that `references` name, read through a view taken at the same moment.
+    /// Iterates over the records of `references` that are not dead. `view` must have been taken at the same moment as
+    /// `references`.
     pub(crate) fn new(references: &[SegmentRef], view: &SegmentSet) -> Result<Self, DiskError> {
         let mut parts = VecDeque::with_capacity(references.len());
         for reference in references {
@@ -70,16 +71,17 @@ impl Records {
         Ok(Self { parts, from: i64::MIN })
     }
 
-    /// Over all records from revision `from` on, dead or not.
+    /// Iterates over all records from revision `from` on, including dead records.
     pub(super) fn from_revision(segments: &[Arc<Segment>], from: i64) -> Self {
         let part = |segment: &Arc<Segment>| {
-            let (start, end) = segment.records_from(from)?;
-            Some(Part::new(segment, start, end.into(), Vec::new()))
+            let offsets = segment.records_from(from)?;
+            Some(Part::new(segment, offsets.start, offsets.end.into(), Vec::new()))
         };
         Self { parts: segments.iter().filter_map(part).collect(), from }
     }
 
-    /// Tells the lengths of all records that `next` would tell. Of sealed segments only the footers are read.
+    /// Calls `each` with the length of every record that the iterator would yield. For sealed segments, only the
+    /// footers are read.
     pub fn lengths(mut self, each: &mut dyn FnMut(RecordLength)) -> Result<(), DiskError> {
         while let Some(mut part) = self.parts.pop_front() {
             let footer = if part.is_sealed { read_footer(&part.segment)? } else { None };
@@ -97,6 +99,8 @@ impl Records {
                 }
                 continue;
             }
+
+            // The segment is not sealed or its footer is broken, so the records themselves must be read.
             while let Some(record) = part.blocks.next() {
                 let record = record?;
                 if part.dead.next_if_eq(&record.offset).is_none() {
@@ -109,7 +113,7 @@ impl Records {
     }
 }
 
-/// After an error nothing follows.
+/// The iteration ends after the first error.
 impl Iterator for Records {
     type Item = Result<Record, DiskError>;
 

@@ -1,8 +1,9 @@
-//! A segment's records cut into runs that two members cut alike, whatever their segments look like.
+//! Splits the records of a segment into *runs*, the units that two members compare during a snapshot transfer (see
+//! `home`).
 //!
-//! Owns where a run begins: a record says so by its revision and length alone, so that equal histories give equal runs but at the
-//! ends of segments and around what only one of the two still has. Does not own what runs are for (`home`). Invariant: a run is
-//! made of whole, verified records.
+//! This is content-defined chunking: whether a record starts a run depends only on its revision and length. So members
+//! with equal histories get equal runs even if their segments are cut differently. Runs differ only at the ends of
+//! segments, and around records that only one of the members still has. A run consists of whole, verified records.
 
 use super::footer::{FooterCursor, TRAILER_BYTES};
 use super::load::{Footer, read_footer};
@@ -14,47 +15,50 @@ use crate::revision::Revision;
 use std::mem;
 use std::sync::Arc;
 
-/// A run that grew to this ends with its record, bytes.
+/// A run ends with the record that brings it to this many bytes.
 pub(crate) const RUN_BYTES_MAX: u32 = 1 << 20;
-/// Broken records that are passed over in one segment; with more the rest of it counts as broken.
+/// Maximum number of broken records that are skipped in a segment. Beyond it, the rest of the segment counts as broken.
 const BROKEN_MAX: u32 = 64;
 
-/// The first half of the BLAKE3 of a run's bytes. Clients choose what stands in runs, so that two may not be made alike; and a
-/// whole store is hashed at both ends, which takes SHA-256 longer than the network where processors have no instructions for it.
+/// The first half of the BLAKE3 hash of a run's bytes. The hash must be collision resistant, because clients choose the
+/// contents of runs. It must also be fast, because both members hash a whole store: SHA-256 is slower than the network
+/// on processors that have no instructions for it.
 pub(crate) type RunDigest = [u8; 16];
 
-/// Neighbouring records.
+/// A sequence of consecutive records.
 pub(crate) struct Run {
-    /// Where the first one lies in its segment.
+    /// Offset of the first record in its segment.
     pub(crate) offset: u64,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// What runs are compared by.
+/// Returns the digest by which runs are compared.
 pub(crate) fn run_digest(bytes: &[u8]) -> RunDigest {
     *blake3::hash(bytes).as_bytes().first_chunk().expect("a BLAKE3 has 32 bytes")
 }
 
-/// A pass over a segment.
+/// A cursor over the runs of a segment.
 pub(crate) struct Runs {
     segment: Arc<Segment>,
     blocks: Blocks,
-    /// Where the records end.
+    /// Offset at which the records end.
     end: u64,
-    /// The usual length of a run.
+    /// Target for the average length of a run, in bytes.
     run_bytes: u32,
-    /// The record that began another run, and so ended the latest.
+    /// The first record of the next run, which was read to find the end of the previous run.
     begun: Vec<u8>,
-    /// Where the next record begins.
+    /// Offset of the next record to read.
     position: u64,
-    /// Told once the run before it was.
+    /// An error that ended the previous run. The next call of `next` returns it.
     error: Option<DiskError>,
+    /// Number of broken records found so far.
     broken: u32,
+    /// The segment's footer with a position in it, loaded to find the record after a broken one.
     offsets: Option<(Footer, FooterCursor)>,
 }
 
 impl Runs {
-    /// Over the records up to `end`.
+    /// Creates a cursor over the records before offset `end`.
     pub(crate) fn new(segment: Arc<Segment>, end: u64, run_bytes: u32) -> Self {
         Self {
             blocks: Blocks::new(segment.clone(), HEADER_BYTES, end),
@@ -69,11 +73,12 @@ impl Runs {
         }
     }
 
-    /// The next run; `None` at the end. After an error see [`Self::pass_over`].
+    /// Returns the next run, or `None` at the end. After an error, [`Self::pass_over`] can skip the broken record.
     pub(crate) fn next(&mut self) -> Result<Option<Run>, DiskError> {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
+
         let mut bytes = mem::take(&mut self.begun);
         let offset = self.position - bytes.len() as u64;
         loop {
@@ -99,15 +104,16 @@ impl Runs {
         Ok((!bytes.is_empty()).then_some(Run { offset, bytes }))
     }
 
-    /// Where the next run begins, for whoever goes on without runs.
+    /// Returns the offset of the next run, for a caller that reads the rest of the segment directly.
     pub(crate) fn position(&self) -> u64 {
         self.position - self.begun.len() as u64
     }
 
-    /// Goes on behind the broken record that `next` told of; `false`: nobody knows where that is.
+    /// Skips the broken record that `next` has reported. Returns false if no further record can be located, or if too
+    /// many records are broken.
     pub(crate) fn pass_over(&mut self) -> bool {
         self.broken += 1;
-        let Some(next) = self.behind_broken().filter(|&next| next < self.end && self.broken <= BROKEN_MAX) else {
+        let Some(next) = self.offset_after_broken().filter(|&next| next < self.end && self.broken <= BROKEN_MAX) else {
             return false;
         };
         self.position = next;
@@ -115,12 +121,14 @@ impl Runs {
         true
     }
 
-    /// By the footer; without one by the broken record's own length, which the next record proves or not.
-    fn behind_broken(&mut self) -> Option<u64> {
+    /// Returns the offset of the record after the broken one, according to the footer. Without a footer, it uses the
+    /// broken record's own length field. If that field is wrong, the next read fails its checksum.
+    fn offset_after_broken(&mut self) -> Option<u64> {
         if self.offsets.is_none() && self.segment.written() >= self.end + TRAILER_BYTES as u64 {
             let footer = read_footer(&self.segment).ok().flatten();
             self.offsets = footer.map(|footer| (footer, FooterCursor::new(HEADER_BYTES)));
         }
+
         if let Some((footer, cursor)) = &mut self.offsets {
             while !cursor.is_at_end(&footer.entries) {
                 let offset = cursor.next(&footer.entries)?.offset.into();
@@ -130,12 +138,14 @@ impl Runs {
             }
             return None;
         }
+
         let frame = self.segment.read(self.position, FRAME_BYTES).ok()?;
         self.position.checked_add(framed_length(&frame))
     }
 }
 
-/// Whether a record begins a run, as a draw by its revision, so likely that runs come to about `run_bytes`.
+/// Returns whether a record starts a run. A hash of the revision serves as a random draw that succeeds with probability
+/// `length / run_bytes`, so runs average about `run_bytes`.
 fn begins_run(revision: Revision, length: usize, run_bytes: u32) -> bool {
     let place = (revision.main as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         ^ (revision.sub as u64).wrapping_mul(0xc2b2_ae3d_27d4_eb4f);

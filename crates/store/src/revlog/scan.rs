@@ -1,7 +1,6 @@
-//! Reading records in order, many at a time.
+//! Sequential reading of a segment's records in large blocks, and checks of whole segments that build on it.
 //!
-//! Owns block-wise reading and its verification. Does not own where a segment's bytes are. Invariant: every record that
-//! is told was verified, and after an error nothing follows.
+//! Every record is verified before it is returned, and a scan ends at its first error.
 
 use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
 use super::record::{FRAME_BYTES, Parts, decode, framed_length};
@@ -12,10 +11,10 @@ use quorate_proto::quoratepb::SegmentRef;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Read at once, bytes; a longer record is read as a whole.
+/// Number of bytes read at a time. A longer record is read as a whole.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// The records of a part of one segment.
+/// A cursor over the records in a part of one segment, which reads them block by block.
 pub(crate) struct Blocks {
     segment: Arc<Segment>,
     position: u64,
@@ -24,7 +23,7 @@ pub(crate) struct Blocks {
     block_start: u64,
 }
 
-/// A record within a block.
+/// A verified record, borrowed from the current block.
 pub(crate) struct Verified<'a> {
     pub(crate) offset: u32,
     pub(crate) bytes: &'a [u8],
@@ -38,7 +37,7 @@ impl Verified<'_> {
 }
 
 impl Blocks {
-    /// From the record at `start` to `end`, where a record ends.
+    /// Creates a cursor over the records in `start..end`. Both offsets must be record boundaries.
     pub(crate) fn new(segment: Arc<Segment>, start: u32, end: u64) -> Self {
         Self { segment, position: start.into(), end, block: Vec::new(), block_start: start.into() }
     }
@@ -57,6 +56,7 @@ impl Blocks {
         }
     }
 
+    /// Verifies the next record and moves past it. Returns its range within the block and its decoded parts.
     fn load(&mut self) -> Result<(Range<usize>, Parts), DiskError> {
         let start = self.position;
         let frame = self.ensure(FRAME_BYTES as u64)?;
@@ -68,13 +68,14 @@ impl Blocks {
         Ok((range, parts))
     }
 
-    /// Has the next `count` bytes in the block, and tells where in it.
+    /// Ensures that the block holds the next `count` bytes, and returns their offset within the block.
     fn ensure(&mut self, count: u64) -> Result<usize, DiskError> {
         let left = self.end - self.position;
         if count > left {
             let what = format!("a record of at least {count} bytes, expected at most {left}");
             return Err(self.segment.corrupt(self.position, what));
         }
+
         if self.position + count > self.block_start + self.block.len() as u64 {
             let wanted = count.max(left.min(BLOCK_BYTES as u64));
             self.segment.read_into(self.position, wanted as usize, &mut self.block)?;
@@ -84,8 +85,9 @@ impl Blocks {
     }
 }
 
-/// Puts the records of a file from `start` on behind what `bytes` holds, verified, as many as are whole within `room` bytes and before
-/// `end`. Answers where they end: at `start` if the first one is longer.
+/// Appends verified records from the segment's file to `bytes`, starting at offset `start`. Copies as many whole
+/// records as fit into `room` bytes and lie before `end`. Returns the offset after the last copied record, which is
+/// `start` if the first record does not fit.
 pub(crate) fn copy_records(
     segment: &Segment,
     start: u64,
@@ -94,7 +96,9 @@ pub(crate) fn copy_records(
     bytes: &mut Vec<u8>,
 ) -> Result<u64, DiskError> {
     let mut place = bytes.len();
-    segment.read_behind(start, room.min((end - start) as usize), bytes)?;
+    segment.read_appending(start, room.min((end - start) as usize), bytes)?;
+
+    // Verify the whole records, then cut off the partial record that may follow them.
     let mut position = start;
     while let Some(frame) = bytes[place..].get(..FRAME_BYTES) {
         let length = framed_length(frame) as usize;
@@ -107,7 +111,8 @@ pub(crate) fn copy_records(
     Ok(position)
 }
 
-/// Verifies the part of a segment that `reference` names, before its bytes go to somebody who would find it broken.
+/// Verifies the part of a segment that `reference` covers, so that damage is found before the bytes are sent to another
+/// member.
 pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<(), DiskError> {
     let end = if reference.sealed { segment.records_end().into() } else { reference.length };
     let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
@@ -120,20 +125,22 @@ pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> R
     Ok(())
 }
 
-/// Verifies a sealed segment's records, which end where the file does, and writes the footer that belongs to them, durably.
+/// Completes a sealed segment whose file ends with its last record: verifies the records, then writes and syncs their
+/// footer.
 pub(crate) fn complete_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
     let segment = Segment::open(disk, folder, reference.id, reference.length)?;
     rebuild_footer(&segment, reference).map(drop)
 }
 
-/// Whether a sealed segment's file is as long as it must be and ends in a footer that is whole: then a log with it opens.
+/// Returns whether a sealed segment's file has the expected length and an intact footer. This is sufficient for a log
+/// to open with the segment. The records are not verified.
 pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
     Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
         reference.sealed && segment.written() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
     })
 }
 
-/// Reads a whole segment file and verifies every record, and that its footer is the one that belongs to them.
+/// Reads a whole segment file, and verifies every record and that the footer matches the records.
 pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
     let segment = Segment::open(disk, folder, reference.id, reference.length)?;
     let mut end = reference.length;
@@ -143,11 +150,13 @@ pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentR
         };
         end = footer.records_end.into();
     }
+
     let mut summary = Summary::default();
     let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
     while let Some(record) = blocks.next() {
         summary.push(&segment, &record?)?;
     }
+
     if reference.sealed {
         let expected = summary.footer.finish(end as u32);
         if segment.read(end, (reference.length - end) as usize)? != expected {

@@ -1,8 +1,9 @@
-//! One segment file: a header, records, and once it is sealed its footer.
+//! One segment file, which consists of a header, records and, once the segment is sealed, a footer.
 //!
-//! Owns the file's handle and the bytes that were appended but not written. Does not own its place among the others,
-//! nor what is alive in it. Invariant: the segment's bytes are `written` bytes of the file, then `frozen`, then
-//! `buffer`; only the log's one writer moves bytes from right to left; readers never wait for the file's writes.
+//! Appended records are buffered in memory, and readers never wait for a write to the file. To allow this, a segment's
+//! bytes lie in three consecutive places: the first `written` bytes are in the file, `frozen` holds the bytes that are
+//! being written, and `buffer` holds the bytes appended after those. Only the log's single writer moves bytes from
+//! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
 
 use super::condition::Condition;
 use super::contents::Contents;
@@ -15,6 +16,7 @@ use parking_lot::Mutex;
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 use std::mem;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,28 +24,28 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub(crate) const HEADER_BYTES: u32 = 16;
 const MAGIC: [u8; 4] = *b"QSEG";
 pub(crate) const FORMAT_VERSION: u32 = 1;
-/// A scan may begin at a mark; there is one in as many bytes of records.
+/// Distance in bytes between marks, which are the offsets at which a scan can begin.
 const MARK_SPACING_BYTES: u32 = 64 << 10;
 const NAME_SUFFIX: &str = ".seg";
-/// The number by which Unix systems tell of a block that cannot be read.
+/// The Unix error number for a disk block that cannot be read.
 const EIO: i32 = 5;
 
-/// Where a segment lies.
+/// Returns the path of a segment's file.
 pub(crate) fn segment_path(folder: &str, id: u32) -> String {
     format!("{folder}/{id:016x}{NAME_SUFFIX}")
 }
 
-/// Whether a file of the log's folder is a segment.
+/// Returns whether a file name in the log's folder belongs to a segment.
 pub(crate) fn is_segment_name(name: &str) -> bool {
     name.ends_with(NAME_SUFFIX)
 }
 
-/// The id in a segment's name, if it is one.
+/// Returns the id in a segment's file name, or `None` for any other name.
 pub(crate) fn segment_id(name: &str) -> Option<u32> {
     u32::from_str_radix(name.strip_suffix(NAME_SUFFIX)?, 16).ok()
 }
 
-/// What a segment's file begins with.
+/// Returns the header with which a segment's file begins.
 pub(crate) fn encode_header(id: u32) -> [u8; HEADER_BYTES as usize] {
     let mut header = [0; HEADER_BYTES as usize];
     header[..4].copy_from_slice(&MAGIC);
@@ -54,7 +56,7 @@ pub(crate) fn encode_header(id: u32) -> [u8; HEADER_BYTES as usize] {
     header
 }
 
-/// Which revisions a segment holds, and where.
+/// The range of revisions in a segment, with a sparse index from revisions to offsets.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Span {
     records: u64,
@@ -63,6 +65,7 @@ pub(crate) struct Span {
     marks: Vec<Mark>,
 }
 
+/// An entry of the sparse index: the main revision and the offset of one record.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     main: i64,
@@ -70,7 +73,7 @@ struct Mark {
 }
 
 impl Span {
-    /// Counts the next record in.
+    /// Adds the next record of the segment.
     pub(crate) fn push(&mut self, main: i64, offset: u32) {
         if self.records == 0 {
             self.first_main = main;
@@ -83,7 +86,8 @@ impl Span {
         self.last_main = main;
     }
 
-    /// Where to begin looking for the first record at or above `from`; `None` when there is none.
+    /// Returns the offset from which to scan for the first record at or above revision `from`, or `None` if there is no
+    /// such record.
     fn start_of(&self, from: i64) -> Option<u32> {
         if self.records == 0 || self.last_main < from {
             return None;
@@ -91,7 +95,9 @@ impl Span {
         if self.first_main >= from {
             return Some(HEADER_BYTES);
         }
-        // Records of one revision may lie on both sides of a mark that carries it: only an older mark is safe.
+
+        // A mark may lie in the middle of a revision's records, so the scan must begin at a mark with an older
+        // revision.
         let older = self.marks.partition_point(|mark| mark.main < from);
         Some(self.marks[..older].last().map_or(HEADER_BYTES, |mark| mark.offset))
     }
@@ -102,11 +108,12 @@ pub(crate) struct Segment {
     id: u32,
     path: String,
     file: Arc<dyn DiskFile>,
-    /// Bytes in the file that belong to the segment. Stored under the lock, read without.
+    /// Number of the segment's bytes that are in the file. A flush stores it under the `state` lock, and readers may
+    /// load it without the lock.
     written: AtomicU64,
     state: Mutex<State>,
     condition: Condition,
-    /// Its name is gone: the space is free when nobody has it open any more.
+    /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
 }
 
@@ -115,12 +122,12 @@ struct State {
     span: Span,
     records_end: u32,
     is_sealed: bool,
-    /// All of a sealed segment is on the disk.
+    /// Whether the segment is sealed and completely synced.
     is_durable: bool,
     contents: Contents,
-    /// On its way into the file.
+    /// Bytes that are being written to the file.
     frozen: Arc<Vec<u8>>,
-    /// Appended since.
+    /// Bytes that were appended after those in `frozen`.
     buffer: Vec<u8>,
 }
 
@@ -129,7 +136,7 @@ impl State {
         written + (self.frozen.len() + self.buffer.len()) as u64
     }
 
-    /// Copies what of `[offset, offset + target.len())` lies in memory.
+    /// Copies the bytes of the range `offset..offset + target.len()` that are in memory to their position in `target`.
     fn copy(&self, written: u64, offset: u64, target: &mut [u8]) {
         let buffer_start = written + self.frozen.len() as u64;
         for (start, bytes) in [(written, &**self.frozen), (buffer_start, &*self.buffer)] {
@@ -144,22 +151,23 @@ impl State {
 }
 
 impl Segment {
-    /// A new segment whose header is in memory.
+    /// Creates an empty segment file. The header stays in memory until the first flush.
     pub(crate) fn create(disk: &dyn Disk, folder: &str, id: u32) -> Result<Arc<Self>, DiskError> {
         let path = segment_path(folder, id);
         let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
         Ok(Self::new(id, path, file, 0, encode_header(id).to_vec()))
     }
 
-    /// A segment of `written` bytes in the file and `buffer` behind them.
+    /// Creates a segment that consists of `written` bytes in the file, followed by `buffer`.
     fn new(id: u32, path: String, file: Arc<dyn DiskFile>, written: u64, buffer: Vec<u8>) -> Arc<Self> {
         let state = Mutex::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
-        let (written, is_deleted) = (AtomicU64::new(written), AtomicBool::new(false));
+        let written = AtomicU64::new(written);
+        let is_deleted = AtomicBool::new(false);
         Arc::new(Self { id, path, file, written, state, condition: Condition::default(), is_deleted })
     }
 
-    /// An existing file of which at most `length` bytes belong to the segment: what follows is cut off. The header is
-    /// verified; the caller tells what the records are by `set_records`.
+    /// Opens an existing segment file, truncates it to at most `length` bytes, and verifies its header. The caller then
+    /// describes the records with `set_records`.
     pub(crate) fn open(disk: &dyn Disk, folder: &str, id: u32, length: u64) -> Result<Arc<Self>, DiskError> {
         let path = segment_path(folder, id);
         let file = disk.open(&path).map_err(|error| match error.kind() {
@@ -168,11 +176,13 @@ impl Segment {
             }
             _ => DiskError::io(&path, error),
         })?;
+
         let mut file_length = file.len().map_err(|error| DiskError::io(&path, error))?;
         if file_length > length {
             file.set_len(length).map_err(|error| DiskError::io(&path, error))?;
             file_length = length;
         }
+
         let segment = Self::new(id, path, file, file_length, Vec::new());
         segment.check_header()?;
         Ok(segment)
@@ -201,12 +211,12 @@ impl Segment {
         &self.path
     }
 
-    /// What is known of the file's soundness.
+    /// Returns what is known about damage to the file.
     pub(crate) fn condition(&self) -> &Condition {
         &self.condition
     }
 
-    /// The file was deleted.
+    /// Records that the file was deleted.
     pub(crate) fn deleted(&self) {
         self.is_deleted.store(true, Ordering::Release);
     }
@@ -215,7 +225,7 @@ impl Segment {
         self.is_deleted.load(Ordering::Acquire)
     }
 
-    /// Names a broken place; the segment is suspect from here on.
+    /// Marks the segment as suspect and returns an error for the damage at `offset`.
     pub(crate) fn corrupt(&self, offset: u64, what: impl Into<String>) -> DiskError {
         self.condition.suspect();
         DiskError::corrupt(&self.path, offset, what)
@@ -225,33 +235,33 @@ impl Segment {
         DiskError::io(&self.path, error)
     }
 
-    /// Where the records end.
+    /// Returns the offset at which the records end.
     pub(crate) fn records_end(&self) -> u32 {
         self.state.lock().records_end
     }
 
-    /// Bytes of all records.
+    /// Returns the total bytes of all records.
     pub(crate) fn record_bytes(&self) -> u64 {
         u64::from(self.records_end() - HEADER_BYTES)
     }
 
-    /// Bytes of the segment, those included that are still in memory.
+    /// Returns the length of the segment, including the bytes that are still in memory.
     pub(crate) fn length(&self) -> u64 {
         let state = self.state.lock();
         state.end(self.written.load(Ordering::Acquire))
     }
 
-    /// Bytes of the segment that are in the file.
+    /// Returns the number of the segment's bytes that are in the file.
     pub(crate) fn written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Bytes of the segment that are not in the file.
+    /// Returns the number of buffered bytes that wait for the next flush.
     pub(crate) fn buffered(&self) -> usize {
         self.state.lock().buffer.len()
     }
 
-    /// The segment as a checkpoint names it, without its dead records.
+    /// Returns the reference by which a checkpoint lists this segment, without the dead records.
     pub(crate) fn reference(&self) -> SegmentRef {
         let state = self.state.lock();
         SegmentRef {
@@ -263,13 +273,14 @@ impl Segment {
         }
     }
 
-    /// The part of the segment that holds the records from revision `from` on: its first and last byte's offsets.
-    pub(crate) fn records_from(&self, from: i64) -> Option<(u32, u32)> {
+    /// Returns a range of offsets that contains all records from revision `from` on, or `None` if there are none. The
+    /// range may begin with older records.
+    pub(crate) fn records_from(&self, from: i64) -> Option<Range<u32>> {
         let state = self.state.lock();
-        Some((state.span.start_of(from)?, state.records_end))
+        Some(state.span.start_of(from)?..state.records_end)
     }
 
-    /// Says that the first `length` bytes are read soon.
+    /// Advises the operating system that the first `length` bytes will be read soon.
     pub(crate) fn will_read(&self, length: u64) {
         self.file.will_read(0, length);
     }
@@ -281,10 +292,12 @@ impl Segment {
         Ok(bytes)
     }
 
-    /// The same in place of what `bytes` held, so that one buffer serves many reads.
+    /// Reads like [`Self::read`], but replaces the contents of `bytes`, so that one buffer serves many reads.
     pub(crate) fn read_into(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
         let end = offset + length as u64;
         let mut in_file = length;
+
+        // The lock is needed only if a part of the range may still be in memory.
         if end > self.written.load(Ordering::Acquire) {
             let state = self.state.lock();
             let written = self.written.load(Ordering::Acquire);
@@ -298,18 +311,19 @@ impl Segment {
             state.copy(written, offset, bytes);
             in_file = usize::try_from(written.saturating_sub(offset)).map_or(length, |count| count.min(length));
         }
+
         bytes.resize(length, 0);
         self.fill_from_file(&mut bytes[..in_file], offset)
     }
 
-    /// The same behind what `bytes` holds, for what is in the file already.
-    pub(crate) fn read_behind(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+    /// Appends `length` bytes from `offset` to `bytes`. They must already be in the file.
+    pub(crate) fn read_appending(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
         let held = bytes.len();
         bytes.resize(held + length, 0);
         self.fill_from_file(&mut bytes[held..], offset)
     }
 
-    /// The file's bytes, but for those that another member gave in their place.
+    /// Fills `target` from the file, substituting the repaired records that other members have supplied.
     fn fill_from_file(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
         if self.condition.is_patched() {
             self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))
@@ -318,7 +332,7 @@ impl Segment {
         }
     }
 
-    /// The file's bytes, broken or not.
+    /// Fills `target` with the raw bytes of the file, without substituting repaired records.
     fn fill_as_it_is(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
         let mut done = 0;
         while done < target.len() {
@@ -326,7 +340,8 @@ impl Segment {
             match self.file.read_at(&mut target[done..], position) {
                 Ok(0) => return Err(self.corrupt(position, "the end of the file, expected more bytes")),
                 Ok(count) => done += count,
-                // A bad block is a broken record like any other; it says nothing about what is written elsewhere.
+                // A bad block is treated like any other broken record. It does not imply that writes to other blocks
+                // fail.
                 Err(error) if error.raw_os_error() == Some(EIO) => {
                     return Err(self.corrupt(position, format!("a block that the disk cannot read ({error})")));
                 }
@@ -336,13 +351,13 @@ impl Segment {
         Ok(())
     }
 
-    /// A record's bytes in the file, whatever they are; `None` when the disk cannot read them.
+    /// Returns a record's raw bytes from the file without verifying them, or `None` if the disk cannot read them.
     pub(crate) fn read_as_it_is(&self, location: Location) -> Option<Vec<u8>> {
         let mut bytes = vec![0; location.length as usize];
         self.fill_as_it_is(&mut bytes, location.offset.into()).ok().map(|()| bytes)
     }
 
-    /// Reads and verifies the record at a place that the log gave out.
+    /// Reads and verifies the record at a location that the log has returned.
     pub(crate) fn read_record(&self, location: Location) -> Result<Record, DiskError> {
         let bytes = self.read(location.offset.into(), location.length as usize)?;
         let parts = decode(&bytes).map_err(|what| self.corrupt(location.offset.into(), what))?;
@@ -350,12 +365,13 @@ impl Segment {
         Ok(Record { revision: parts.revision, deletion: parts.deletion, key_value })
     }
 
-    /// Appends one record of revision `main` to memory; `write` puts its bytes into the buffer and tells their length.
-    /// Answers the record's offset. Only the log's writer may call this.
+    /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.
+    /// Returns the record's offset and length. Only the log's writer may call this.
     pub(crate) fn append(&self, main: i64, write: impl FnOnce(&mut Vec<u8>) -> u32) -> (u32, u32) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         assert!(!state.is_sealed, "a sealed segment never changes");
+
         let offset = state.records_end;
         let start = state.buffer.len();
         let length = write(&mut state.buffer);
@@ -365,7 +381,7 @@ impl Segment {
         (offset, length)
     }
 
-    /// Writes what is in memory to the file. Only the log's writer may call this.
+    /// Writes the buffered bytes to the file. Only the log's writer may call this.
     pub(crate) fn flush(&self) -> Result<(), DiskError> {
         let data = {
             let mut state = self.state.lock();
@@ -375,11 +391,15 @@ impl Segment {
             state.frozen = Arc::new(mem::take(&mut state.buffer));
             state.frozen.clone()
         };
+
+        // The lock is not held during the write. Readers find the bytes in `frozen` meanwhile.
         let offset = self.written.load(Ordering::Acquire);
         self.file.write_at(&data, offset).map_err(|error| self.io(error))?;
+
         let mut state = self.state.lock();
         state.frozen = Arc::default();
         self.written.store(offset + data.len() as u64, Ordering::Release);
+        // Reuse the allocation for the next records.
         if let Ok(mut buffer) = Arc::try_unwrap(data) {
             buffer.clear();
             state.buffer = buffer;
@@ -387,7 +407,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes the footer behind the records: the segment never changes again.
+    /// Writes the footer after the records. The segment never changes afterwards.
     pub(crate) fn seal(&self, footer: &[u8]) -> Result<(), DiskError> {
         self.flush()?;
         let offset = self.written.load(Ordering::Acquire);
@@ -396,7 +416,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Puts back a footer that was broken, for good.
+    /// Overwrites a broken footer with a rebuilt one, and syncs the file.
     pub(crate) fn repair_footer(&self, footer: &[u8], offset: u32) -> Result<(), DiskError> {
         self.file.write_at(footer, offset.into()).map_err(|error| self.io(error))?;
         self.sync()?;
@@ -413,18 +433,18 @@ impl Segment {
         self.written.store(length, Ordering::Release);
     }
 
-    /// Tells the records of a segment that was opened.
+    /// Sets the description of the records after an existing segment was opened.
     pub(crate) fn set_records(&self, span: Span, records_end: u32, is_sealed: bool, contents: Contents) {
         let mut state = self.state.lock();
         state.span = span;
         state.records_end = records_end;
         state.is_sealed = is_sealed;
-        // A checkpoint names nothing else.
+        // The segment comes from a checkpoint, which lists only durable data.
         state.is_durable = is_sealed;
         state.contents = contents;
     }
 
-    /// Makes what is in the file durable.
+    /// Syncs the file. Bytes that are still buffered are not included.
     pub(crate) fn sync(&self) -> Result<(), DiskError> {
         let was_sealed = self.state.lock().is_sealed;
         self.file.sync().map_err(|error| self.io(error))?;
@@ -432,7 +452,7 @@ impl Segment {
         Ok(())
     }
 
-    /// Whether it is sealed and all of it is on the disk.
+    /// Returns whether the segment is sealed and completely synced.
     pub(crate) fn is_durable(&self) -> bool {
         self.state.lock().is_durable
     }

@@ -1,30 +1,32 @@
-//! How large the log is. Asked for after every entry, so it is counted along instead of anew.
+//! The cached size of the log. The store asks for the size after every log entry, so the sums are kept up to date
+//! instead of being computed on each call.
 //!
-//! Invariant: the sums are those over the segments in the log's order, but for the one that grows.
+//! The length of the active segment changes with every record. It is left out here and added when a size is requested.
 
 use super::log::{Named, RevLog};
 
-/// Sums over segments that change only with the list of segments, and what is dead.
+/// Sums that change only when the list of segments changes or a record is marked dead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sizes {
-    /// Of sealed segments.
+    /// Bytes of the records in sealed segments.
     pub(super) record_bytes: u64,
-    /// Of the files of sealed and retired segments.
+    /// Bytes of the files of sealed and retired segments.
     pub(super) file_bytes: u64,
-    /// Of the files of retired segments that only a checkpoint sets free.
+    /// Bytes of the files of retired segments that cannot be deleted before another checkpoint is durable.
     pub(super) retired_bytes: u64,
-    /// Of all dead records in the log's order, those of the growing segment included.
+    /// Bytes of the dead records in the sealed segments and the active segment.
     pub(super) dead_bytes: u64,
 }
 
 impl RevLog {
-    /// Counts anew: the list of segments changed.
+    /// Recomputes the sums. It must be called whenever the list of segments changes.
     pub(super) fn measure(&mut self) {
         let (mut retired_bytes, mut free_bytes) = (0, 0);
         for retired in &self.retired {
             *(if retired.named == Named::No { &mut free_bytes } else { &mut retired_bytes }) +=
                 retired.segment.length();
         }
+
         self.sizes = Sizes {
             record_bytes: self.sealed.iter().map(|segment| segment.record_bytes()).sum(),
             file_bytes: self.sealed.iter().map(|segment| segment.length()).sum::<u64>() + retired_bytes + free_bytes,

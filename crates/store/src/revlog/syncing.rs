@@ -1,8 +1,9 @@
-//! Making the log durable, apart from its writer: what takes as long as the disk likes needs nobody who holds the log.
+//! The slow half of a sync. It does not borrow the log, so the writer can continue while another thread waits for the
+//! disk.
 //!
-//! Owns the order: files, then the folder's names, then the list. Does not own what becomes of a failure: whoever hears of
-//! one tells the log ([`super::RevLog::fail`]). Invariant: the list names what there was when it was begun, whatever is
-//! appended, rewritten or marked dead meanwhile.
+//! The segment files are synced first, then the folder, and only then is the list of segments returned. The list
+//! describes the log at the moment when the sync began, regardless of later appends, rewrites and dead marks. The
+//! caller must report a failure to the log with [`super::RevLog::fail`].
 
 use super::dead::DeadRecords;
 use super::segment::Segment;
@@ -11,19 +12,19 @@ use crate::error::DiskError;
 use quorate_proto::quoratepb::SegmentRef;
 use std::sync::Arc;
 
-/// The log at one moment, on its way to being durable.
+/// A sync in progress, which captures the state of the log when the sync began.
 pub struct Syncing {
     /// Files with bytes that may not be durable.
     pub(super) files: Vec<Arc<Segment>>,
-    /// The folder, if names in it changed.
+    /// The disk and the folder to sync, if files were created in the folder.
     pub(super) names: Option<(Arc<dyn Disk>, String)>,
-    /// What a checkpoint must name, but for the dead records, which stand beside.
+    /// The segments that a checkpoint must list, each with its dead records, which `finish` encodes into the reference.
     pub(super) references: Vec<(SegmentRef, Arc<DeadRecords>)>,
 }
 
 impl Syncing {
-    /// Waits for the disk; answers what a checkpoint must name. The length of a sealed segment is that of its whole file,
-    /// of the last one, which may grow, where its records end.
+    /// Syncs the files and returns the segments that a checkpoint must list. The listed length of a sealed segment is
+    /// that of its whole file. For the active segment, it is the offset at which the records end.
     pub fn finish(self) -> Result<Vec<SegmentRef>, DiskError> {
         for segment in &self.files {
             segment.sync()?;

@@ -1,7 +1,7 @@
-//! The segments as readers see them.
+//! An immutable list of segments for readers, which can be scanned in revision order or searched by segment id.
 //!
-//! Owns the order of the segments and the way from an id to a segment. Does not own the segments' files. Invariant: a
-//! view never changes; segments that were rewritten stay readable through it, out of the order, until they are deleted.
+//! The writer creates a new view whenever the list changes. Segments that a rewrite has replaced are not part of the
+//! order, but remain readable by location until they are deleted.
 
 use super::record::{Location, Record};
 use super::records::Records;
@@ -9,11 +9,11 @@ use super::segment::{Segment, segment_path};
 use crate::error::DiskError;
 use std::sync::Arc;
 
-/// The segments as they are at one moment; readers share it and never wait for the writer.
+/// The segments of the log at one moment. Readers share it and never wait for the writer.
 ///
-/// A location must be looked up in a view that was taken no earlier than the location was learned. Locations from
-/// before a rewriting stay readable through newer views until the files are deleted in `RevLog::checkpointed`, and
-/// through a view that is held for as long as it is held.
+/// A location must be read through a view that is at least as new as the location. After a rewrite, new views can still
+/// read the old locations until `RevLog::checkpointed` deletes the old files. An older view can read them for as long
+/// as it is held.
 pub struct SegmentSet {
     folder: String,
     ordered: Vec<Arc<Segment>>,
@@ -21,7 +21,7 @@ pub struct SegmentSet {
 }
 
 impl SegmentSet {
-    /// `ordered` in revision order; `retired` are readable by location only.
+    /// Creates a view. `ordered` must be in revision order. The `retired` segments are readable only by location.
     pub(crate) fn new(
         folder: &str,
         ordered: Vec<Arc<Segment>>,
@@ -32,7 +32,7 @@ impl SegmentSet {
         Arc::new(Self { folder: folder.to_string(), ordered, by_id })
     }
 
-    /// Segments of a log without any.
+    /// Returns a view without segments.
     #[cfg(test)]
     pub(crate) fn none() -> Arc<Self> {
         Self::new("", Vec::new(), [])
@@ -50,27 +50,28 @@ impl SegmentSet {
         }
     }
 
-    /// Records from revision `from` (main) on, in order, to the end of what was appended when the scan began.
+    /// Returns the records from main revision `from` on, in order. Records that are appended after this call are not
+    /// included.
     pub fn scan(self: &Arc<Self>, from: i64) -> Records {
         Records::from_revision(&self.ordered, from)
     }
 
-    /// Where the files are.
+    /// Returns the folder of the segment files.
     pub(crate) fn folder(&self) -> &str {
         &self.folder
     }
 
-    /// The segments in revision order.
+    /// Returns the segments in revision order.
     pub(crate) fn ordered(&self) -> &[Arc<Segment>] {
         &self.ordered
     }
 
-    /// Segments in which something could not be read.
+    /// Returns the segments in which a read found damage that has not been dealt with yet.
     pub(crate) fn suspects(&self) -> impl Iterator<Item = &Arc<Segment>> {
         self.by_id.iter().filter(|segment| segment.condition().is_suspect())
     }
 
-    /// Whether this view keeps the space of files that the log has deleted.
+    /// Returns whether this view holds a deleted file open, which prevents its disk space from being freed.
     pub(crate) fn keeps_deleted_files(&self) -> bool {
         self.by_id.iter().any(|segment| segment.is_deleted())
     }

@@ -1,12 +1,14 @@
-//! The bounds that all streams share: the events handed out under one hold of the lock, and the memory of all queues.
+//! Two limits that all streams share: the number of events handed out during one hold of the hub's lock, and the memory
+//! of all queues together.
 //!
-//! Neither loses an event. A watcher that gets nothing now, or whose queue is dropped, reads from history later.
+//! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
+//! later.
 
-/// Events that are promised to watchers under one hold of the lock: about 0.1 s.
+/// Limit on the events promised to watchers during one hold of the lock. Handing them out takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
-/// A stream loses its queue if it takes nothing while so many bytes are queued for all streams.
+/// A stream's queue is dropped if the stream takes nothing from it while this many bytes are queued across all streams.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
-/// Streams are checked for that each time so many bytes were queued.
+/// The hub checks for stale queues each time this many bytes have been queued.
 const CHECK_BYTES: u64 = 16 << 20;
 
 /// The size of a revision.
@@ -16,13 +18,14 @@ pub(super) struct RevisionSize {
     pub(super) bytes: usize,
 }
 
+/// The current use of the two limits.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Events promised under this hold of the lock.
+    /// Number of events promised during the current hold of the lock.
     promised: usize,
-    /// Bytes queued since the start. It serves as a clock for the age of queues.
+    /// Total bytes queued since the start. This counter serves as the clock that measures the age of queues.
     queued_bytes: u64,
-    /// `queued_bytes` at the last check.
+    /// Value of `queued_bytes` at the last check for stale queues.
     checked_at: u64,
 }
 
@@ -31,7 +34,8 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Promises a watcher so many events, if the hold has room. The first watcher always gets its revision.
+    /// Reserves `events` events for a watcher, and returns whether the current hold of the lock has room. The first
+    /// reservation of a hold always succeeds, however large it is.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;
@@ -46,7 +50,7 @@ impl Budget {
         self.queued_bytes
     }
 
-    /// Whether a queue that has not moved since then is dropped.
+    /// Returns whether a queue that last moved at `moved_at`, a value of [`Self::now`], should be dropped.
     pub(super) fn is_stale(&self, moved_at: u64) -> bool {
         self.queued_bytes - moved_at > QUEUED_BYTES_MAX
     }

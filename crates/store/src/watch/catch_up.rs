@@ -1,12 +1,18 @@
-//! Reading history for watchers that are behind: in turns of bounded work, and once for many of them.
+//! Reads history for watchers that are behind. The work is divided into bounded turns, and one read serves many
+//! watchers.
 //!
-//! One turn sees to three things. *Near*: watchers in the order in which they came, each read the little that it missed, or the next
-//! piece of the much that it gets; whoever watches one key is read what the key index names. *Far*: one pass over the log, from the
-//! lowest revision that is wanted to the newest. Watchers get on where they begin and leave at the end, in step. So a thousand
-//! watchers cost one pass, however little they find, and it begins again for those that came too late. *Sweeping*: see
-//! [`Registry::sweep`].
+//! Each turn has three phases:
 //!
-//! Invariant: a watcher that leaves a turn was given every event below the revision that its stage names.
+//! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
+//! - *Near*: watchers in the near queue get their next piece of history, first come, first served. This queue holds
+//!   watchers that are only slightly behind, watchers that match many records, and watchers of single keys, whose
+//!   records are found through the key index.
+//! - *Far*: all other watchers share the *pass*, a single scan of the log from the lowest requested revision to the
+//!   newest. A watcher joins the pass at its own start revision and is in step when the pass ends. So a thousand
+//!   watchers cost one scan, however few records they match. If the pass is already beyond a watcher's revision, the
+//!   watcher waits for the next pass.
+//!
+//! After each turn, a watcher has been given all its events below the revision that its stage names.
 
 use super::budget::RevisionSize;
 use super::event::EventRecord;
@@ -23,16 +29,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Bytes that a watcher of a single key is read at a time.
+/// Limit on the bytes of history that are read at a time for one watcher of a single key.
 const KEY_BYTES: usize = 128 << 10;
-/// Bytes that all watchers of single keys are read in one turn.
+/// Limit on the bytes of history that are read in one turn for all watchers of single keys.
 const KEYS_BYTES: usize = 1 << 20;
-/// Events that are handed out while the lock is held, unless one revision has more.
+/// Number of events handed out during one hold of the lock. It is exceeded only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher that gets one in so many of the records that are read for it is not sent to the pass.
+/// A watcher is *dense* if it gets at least one in this many of the records that are read for it. A dense watcher stays
+/// in the near queue instead of waiting for the pass.
 const SPARSE: usize = 16;
 
-/// A watcher that waits for its turn.
+/// A copy of the state of a watcher in the near queue, for use without the registry's lock.
 struct Near {
     address: Address,
     turn: u64,
@@ -42,63 +49,72 @@ struct Near {
 
 impl Near {
     fn stage(&self) -> Stage {
-        Stage::Near(self.from, self.turn)
+        Stage::Near { from: self.from, turn: self.turn }
     }
 }
 
-/// The pass over the log.
+/// A watcher that shares a piece of the log with other watchers.
+struct Sharer<'a> {
+    near: &'a Near,
+    /// Number of events of the piece that were queued for the watcher.
+    given: usize,
+}
+
+/// The state of the pass, which is the scan of the log that far watchers share.
 #[derive(Default)]
 pub(super) struct Pass {
     /// The next revision to be read.
     at: i64,
-    /// What came in its way: whoever is on it has to leave.
+    /// Set if a read failed. All watchers must then leave the pass, and this value decides what happens to them.
     fate: Option<Fate>,
 }
 
-/// What the pass has to do next.
+/// The next action of the pass.
 enum Step {
-    /// To read these revisions, the first and the last.
-    Read(i64, i64),
-    /// To let more watchers on or off.
+    /// Read the revisions from `from` to `to`, inclusive.
+    Read { from: i64, to: i64 },
+    /// Read nothing in this turn, because watchers are still joining or leaving the pass.
     Wait,
-    /// Nothing: nobody needs it.
+    /// Do nothing, because no watcher needs the pass.
     Rest,
 }
 
-/// What becomes of watchers whose history is not there.
+/// What happens to watchers whose history cannot be read.
 #[derive(Clone, Copy)]
 enum Fate {
-    /// Those that need something below this revision end.
+    /// Watchers that need a revision below this compact revision end. The others retry.
     Compacted(i64),
-    /// They wait until it is repaired.
+    /// The watchers wait until the broken record is repaired.
     Stuck,
-    /// They end.
+    /// The watchers end.
     Broken,
-    /// They try once more.
+    /// The watchers retry.
     Again,
 }
 
 impl WatchHub {
-    /// One turn; whether there may be more to do. Reads files.
+    /// Does one catch-up turn, which may read files. Returns whether there may be more to do.
     pub(super) fn work(&self) -> bool {
         let mut recent = self.shared.working.lock();
         let swept = self.with(|registry| {
             registry.is_keeper_called = false;
             registry.sweep()
         });
-        // Streams are woken behind each part: what they take then is as much as there is.
+
+        // Streams are woken only at the end of each phase, so that they take the phase's events in one batch.
         let mut woken = Vec::new();
         let near = self.work_near(&mut recent, &mut woken);
         woken.drain(..).for_each(|wake| wake());
         let far = self.work_far(&mut recent, &mut woken);
         woken.drain(..).for_each(|wake| wake());
+
         if !near && !far {
             recent.clear();
         }
         swept || near || far
     }
 
-    /// As [`Self::with`], but whoever is to be woken is only noted.
+    /// Runs `work` like [`Self::with`], but appends the wake callbacks to `woken` instead of calling them.
     fn with_quietly<T>(&self, woken: &mut Vec<Wake>, work: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.shared.registry.lock();
         registry.budget.begin_hold();
@@ -107,6 +123,7 @@ impl WatchHub {
         result
     }
 
+    /// Decides what happens to watchers after a failed read, and reports a broken record to the store.
     fn fate(&self, missing: Missing) -> Fate {
         match missing {
             Missing::Compacted(revision) => Fate::Compacted(revision),
@@ -119,6 +136,7 @@ impl WatchHub {
         }
     }
 
+    /// Serves the watchers at the head of the near queue. Returns whether any watcher was waiting.
     fn work_near(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
         let (waiting, published) = self.with_quietly(woken, |registry| (registry.next_near(), registry.published));
         match waiting.first() {
@@ -129,7 +147,7 @@ impl WatchHub {
         true
     }
 
-    /// Reads watchers of single keys the next piece of their history each.
+    /// Reads the next piece of history for each of the `waiting` watchers, which all watch single keys.
     fn read_keys(&self, waiting: &[Near], published: i64, woken: &mut Vec<Wake>) {
         let mut bytes = 0;
         let mut read: Option<((&Bytes, i64), Piece)> = None;
@@ -137,12 +155,14 @@ impl WatchHub {
             if bytes >= KEYS_BYTES {
                 break;
             }
+
             let wanted = (&near.range.start, near.from);
-            // Watchers that came together often want the same.
+            // Consecutive watchers often want the same key from the same revision, so the last piece is reused.
             let piece = match read.take() {
                 Some((same, piece)) if same == wanted => Ok(piece),
                 _ => history::of_key(&self.core, &near.range.start, near.from, published, KEY_BYTES),
             };
+
             match piece {
                 Ok(piece) => {
                     bytes += piece.events.iter().map(|event| event.bytes()).sum::<usize>();
@@ -160,32 +180,36 @@ impl WatchHub {
         }
     }
 
-    /// Reads a piece of the log for the first, and for all that need a part of it.
+    /// Reads a piece of the log that starts at `from`, the revision that the first watcher needs. Hands its events to
+    /// all `waiting` watchers that need a part of it.
     fn read_together(&self, waiting: &[Near], from: i64, to: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
         let reached = from..from.saturating_add(history::RECORDS_MAX as i64);
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
-        // Each with the number of events that it took.
-        let mut together: BTreeMap<Address, (&Near, usize)> = together.map(|near| (near.address, (near, 0))).collect();
+        let mut together: BTreeMap<Address, Sharer<'_>> =
+            together.map(|near| (near.address, Sharer { near, given: 0 })).collect();
         let part = match recent.read(&self.core, from, to) {
             Ok(part) => part,
             Err(missing) => {
-                let together: Vec<&Near> = together.values().map(|(near, _)| *near).collect();
+                let together: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
                 return self.fail_near(&together, missing, woken);
             }
         };
-        // The last ones begin first. They are looked up from there on.
-        let mut to_begin: Vec<&Near> = together.values().map(|(near, _)| *near).collect();
+
+        // A watcher enters `ranges` only when the events reach its start revision. `to_begin` is sorted in descending
+        // order, so the next watcher to enter is at its end.
+        let mut to_begin: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
         to_begin.sort_by_key(|near| std::cmp::Reverse(near.from));
         let mut ranges = RangeTree::default();
-        for events in held_together(part.events()) {
+        for events in lock_batches(part.events()) {
             self.with_quietly(woken, |registry| {
                 for_each_revision(events, |event, revision| {
                     while let Some(near) = to_begin.pop_if(|near| near.from <= event.main) {
                         ranges.insert(&near.range, near.address);
                     }
+
                     let mut gone = Vec::new();
                     ranges.visit(&event.key(), &mut |address| {
-                        let Some((near, given)) = together.get_mut(&address) else { return };
+                        let Some(Sharer { near, given }) = together.get_mut(&address) else { return };
                         match registry.give(address, event, revision, near.stage()) {
                             Given::Taken => *given += 1,
                             Given::Unwanted => {}
@@ -193,7 +217,7 @@ impl WatchHub {
                         }
                     });
                     for address in gone {
-                        if let Some((near, _)) = together.remove(&address) {
+                        if let Some(Sharer { near, .. }) = together.remove(&address) {
                             ranges.remove(&near.range, address);
                         }
                     }
@@ -203,36 +227,41 @@ impl WatchHub {
                 return;
             }
         }
+
+        // Advance the watchers that took all their events from this piece.
         self.with_quietly(woken, |registry| {
-            // A store that was replaced may end before a watcher's place.
+            // If a snapshot replaced the store, the log may end before the revision that a watcher needs.
             let is_end = part.next > registry.published;
-            for (near, given) in together.values().filter(|(near, _)| is_end || near.from < part.next) {
+            for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
             }
         });
     }
 
+    /// Handles a failed read for the watchers in the near queue that needed it.
     fn fail_near(&self, waiting: &[&Near], missing: Missing, woken: &mut Vec<Wake>) {
         let fate = self.fate(missing);
         self.with_quietly(woken, |registry| {
             for near in waiting {
-                if registry.is_still(near) {
-                    registry.meet(near.address, near.from, fate, self.core.corrupt.load(Acquire));
+                if registry.is_unchanged(near) {
+                    registry.apply_fate(near.address, near.from, fate, self.core.corrupt.load(Acquire));
                 }
             }
         });
     }
 
+    /// Advances the pass by one piece of the log. Returns whether there may be more to do.
     fn work_far(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
         let is_corrupt = || self.core.corrupt.load(Acquire);
         let (from, to) = match self.with_quietly(woken, |registry| registry.board(is_corrupt())) {
-            Step::Read(from, to) => (from, to),
+            Step::Read { from, to } => (from, to),
             Step::Wait => return true,
             Step::Rest => return false,
         };
+
         match recent.read(&self.core, from, to) {
             Ok(part) => {
-                for events in held_together(part.events()) {
+                for events in lock_batches(part.events()) {
                     self.with_quietly(woken, |registry| {
                         for_each_revision(events, |event, revision| registry.give_passing(event, revision));
                     });
@@ -248,8 +277,8 @@ impl WatchHub {
     }
 }
 
-/// Cuts events into parts of whole revisions, so that the lock is given back between them.
-fn held_together(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<EventRecord>]> {
+/// Splits events into batches of whole revisions, so that the caller can release the lock between batches.
+fn lock_batches(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<EventRecord>]> {
     let mut left = events;
     std::iter::from_fn(move || {
         let mut count = EVENTS_PER_HOLD.min(left.len());
@@ -263,7 +292,8 @@ fn held_together(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<Even
 }
 
 impl Registry {
-    /// The next watchers in line that can be read together: of single keys, or of ranges, as the first.
+    /// Returns watchers from the head of the near queue that can be served together. Either all of them watch single
+    /// keys or all watch ranges, depending on the first watcher.
     fn next_near(&self) -> Vec<Near> {
         let mut next: Vec<Near> = Vec::new();
         for &(turn, address) in self.lists.near.iter().take(BATCH) {
@@ -277,12 +307,13 @@ impl Registry {
         next
     }
 
-    /// Whether a watcher waits as it did when its history was about to be read.
-    fn is_still(&self, near: &Near) -> bool {
+    /// Returns whether a watcher is still at the stage at which `near` was copied. The stage can change while history
+    /// is read without the lock.
+    fn is_unchanged(&self, near: &Near) -> bool {
         self.stage_of(near.address) == Some(near.stage())
     }
 
-    /// Gives an event to a watcher that is at `stage`. Without room it goes where it waits for that.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. Parks the watcher if there is no room.
     fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
@@ -297,31 +328,35 @@ impl Registry {
         given
     }
 
-    /// A watcher was given everything below `next`.
-    fn leave_near(&mut self, near: &Near, next: i64, gets_much: bool) {
-        if !self.is_still(near) {
+    /// Moves a watcher on from the near queue after it was given all events below `next`. The watcher is then in step,
+    /// or waits for its next piece.
+    fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
+        if !self.is_unchanged(near) {
             return;
         }
         if next > self.published {
             self.join(near.address);
         } else {
-            self.line_up_for(near.address, next, gets_much);
+            self.line_up_for(near.address, next, is_dense);
         }
     }
 
-    /// What becomes of a watcher whose history from `from` on is not there.
-    fn meet(&mut self, address: Address, from: i64, fate: Fate, is_corrupt: bool) {
+    /// Ends, suspends or requeues a watcher whose history from revision `from` on could not be read.
+    fn apply_fate(&mut self, address: Address, from: i64, fate: Fate, is_corrupt: bool) {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // Seen under the lock that ends the waits: a repair that is over by now is not waited for.
+            // `is_corrupt` was read under the lock that `end_waits` also takes, so the watcher cannot wait for a repair
+            // that has already finished.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
     }
 
-    /// Lets watchers on the pass whose history begins in its next part.
+    /// Adds the far watchers to the pass whose history starts in its next piece, and returns the next action of the
+    /// pass.
     fn board(&mut self, is_corrupt: bool) -> Step {
+        // After a failed read, the watchers leave the pass, one batch per turn.
         if let Some(fate) = self.pass.fate {
             for _ in 0..BATCH {
                 let Some(address) = self.lists.passing.pop_first() else {
@@ -329,25 +364,31 @@ impl Registry {
                     break;
                 };
                 if let Some(&Watcher { first, .. }) = self.watcher(address) {
-                    self.meet(address, first.max(self.pass.at), fate, is_corrupt);
+                    self.apply_fate(address, first.max(self.pass.at), fate, is_corrupt);
                 }
             }
             return Step::Wait;
         }
+
+        // A new pass starts at the lowest revision that a watcher needs.
         if self.lists.passing.is_empty() {
             let Some(&(from, address)) = self.lists.far.first() else { return Step::Rest };
             if from > self.published {
-                // The store was replaced by one that ends before.
+                // A snapshot replaced the store, and the new history ends before `from`.
                 self.join(address);
                 return Step::Wait;
             }
             self.pass.at = from;
         }
+
         let at = self.pass.at;
         if at > self.published {
             self.pass_on(at);
             return Step::Wait;
         }
+
+        // At most one batch of watchers joins per turn. The read stops before the revision of the first watcher that is
+        // left waiting, so that the pass does not skip it.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();
@@ -358,9 +399,10 @@ impl Registry {
             self.set_stage(address, Stage::Passing);
             debug_assert!(from >= at, "nobody gets on behind its beginning");
         }
-        if at <= to { Step::Read(at, to) } else { Step::Wait }
+        if at <= to { Step::Read { from: at, to } } else { Step::Wait }
     }
 
+    /// Queues an event for all watchers on the pass that watch its key.
     fn give_passing(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) {
         let mut takers = Vec::new();
         self.lists.passing.visit(&event.key(), &mut |address| takers.push(address));
@@ -369,7 +411,7 @@ impl Registry {
         }
     }
 
-    /// The pass came so far. At the end its watchers leave it, some at a time.
+    /// Advances the pass to revision `next`. At the end of the log, its watchers get in step, one batch per call.
     fn pass_on(&mut self, next: i64) {
         self.pass.at = next;
         if next <= self.published {

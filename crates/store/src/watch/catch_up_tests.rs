@@ -1,5 +1,6 @@
-//! Watchers that begin, fall behind, are cancelled and are overtaken by compactions at random, with a keeper and without: each gets
-//! what a list of all changes says, once and in order. Every case prints its seed.
+//! A randomized test in which watchers start, fall behind, are cancelled and are overtaken by compactions, both with
+//! and without a keeper. Each watcher must get exactly its events from a list of all changes, once and in order. Every
+//! case prints its seed.
 
 use super::tests::watching;
 use super::{Delivery, Keeper, StreamLimits, WatchHub, WatchSpec, WatchStream};
@@ -17,7 +18,8 @@ use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// More than is read without the pass.
+/// Number of revisions written before the first watcher starts. It exceeds `NEAR_REVISIONS`, so some watchers need the
+/// pass.
 const REVISIONS_BEFORE: i64 = 9_000;
 const KEYS: u64 = 40;
 
@@ -113,9 +115,9 @@ impl World {
 struct Expecting {
     spec: WatchSpec,
     first: i64,
-    /// The changes before this one are behind it.
+    /// Index into `World::changes` of the first change that the watcher has neither received nor skipped.
     next: usize,
-    /// It was told that it has everything up to here.
+    /// The revision up to which the hub has reported that the watcher has all events.
     told: i64,
 }
 
@@ -125,7 +127,7 @@ impl Expecting {
         Self { spec, first, next, told: first - 1 }
     }
 
-    /// Passes over what it does not want; the next change that it does.
+    /// Skips the changes that the watcher does not want, and returns the next change that it wants.
     fn wanted<'a>(&mut self, world: &'a World) -> Option<&'a Change> {
         while let Some(change) = world.changes.get(self.next) {
             let left_out = if change.deletion { self.spec.no_delete } else { self.spec.no_put };
@@ -164,7 +166,7 @@ impl Client {
         let end = match random.below(5) {
             0 => RangeEnd::Single,
             1 => RangeEnd::Open,
-            // Nobody ever writes there.
+            // The only key in this range that is ever written is `start`.
             2 => RangeEnd::Before([&start[..], b"x"].concat().into()),
             _ => RangeEnd::Before(some_key(random)),
         };

@@ -1,4 +1,4 @@
-//! One change, as all its watchers share it.
+//! A change to one key, in the form that all its watchers share.
 
 use crate::encode;
 use crate::error::DiskError;
@@ -7,7 +7,8 @@ use bytes::Bytes;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// A change and its encoded forms; each form is made at most once, whoever needs it first.
+/// A change and its two encoded forms, with and without the previous value. Each form is encoded on first use and then
+/// cached.
 #[derive(Debug)]
 pub(crate) struct EventRecord {
     /// The revision.
@@ -15,7 +16,7 @@ pub(crate) struct EventRecord {
     /// Whether the key was deleted.
     pub(crate) deletion: bool,
     key_value: Bytes,
-    /// The size of the record that the key had before.
+    /// Size of the key's previous record, or 0 if there is none.
     pub(super) previous_bytes: u32,
     was_queued: AtomicBool,
     plain: OnceLock<Bytes>,
@@ -23,13 +24,21 @@ pub(crate) struct EventRecord {
 }
 
 impl EventRecord {
-    /// From the stored record.
+    /// Creates an event from the payload of a stored record.
     pub(crate) fn new(main: i64, deletion: bool, key_value: Bytes, previous_bytes: u32) -> Self {
-        let (was_queued, plain, with_previous) = (AtomicBool::new(false), OnceLock::new(), OnceLock::new());
-        Self { main, deletion, key_value, previous_bytes, was_queued, plain, with_previous }
+        Self {
+            main,
+            deletion,
+            key_value,
+            previous_bytes,
+            was_queued: AtomicBool::new(false),
+            plain: OnceLock::new(),
+            with_previous: OnceLock::new(),
+        }
     }
 
-    /// The memory that one more queue keeps alive with it: all its forms for the first queue, and nothing for the others.
+    /// Marks the event as queued and returns the additional bytes that this keeps alive. The first queue is charged for
+    /// the event in all its forms, and later queues are charged nothing.
     pub(super) fn note_queued(&self) -> usize {
         if self.was_queued.load(Relaxed) {
             return 0;
@@ -38,24 +47,24 @@ impl EventRecord {
         2 * self.bytes() + self.previous_bytes as usize
     }
 
-    /// The key.
+    /// Returns the key that changed.
     pub(crate) fn key(&self) -> Bytes {
         self.key_value.slice_ref(encode::key_of(&self.key_value))
     }
 
-    /// Whether the key was made by this change.
+    /// Returns whether this change created the key.
     fn is_creation(&self) -> bool {
         !self.deletion
             && decode_key_value(self.key_value.clone()).is_ok_and(|key_value| key_value.create_revision == self.main)
     }
 
-    /// Roughly what it costs in a queue.
+    /// Returns roughly how many bytes the event occupies in a queue.
     pub(crate) fn bytes(&self) -> usize {
         self.key_value.len() + 64
     }
 
-    /// The encoded `mvccpb.Event`. Fails when the previous value is wanted and cannot be read: to leave it out would say
-    /// that there was none.
+    /// Returns the encoded `mvccpb.Event`, with the previous value if `previous` is set. Fails if that value cannot be
+    /// read, because an event without it would claim that the key had no previous value.
     pub(crate) fn encoded(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
         let form = if previous { &self.with_previous } else { &self.plain };
         if let Some(encoded) = form.get() {
@@ -65,10 +74,10 @@ impl EventRecord {
         Ok(form.get_or_init(|| encoded).clone())
     }
 
-    /// The same, without keeping it for other watchers.
+    /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
     pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
-        // As in etcd an event goes without its previous value when that is compacted away, or when the key is made: also
-        // if the same transaction deleted it first.
+        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. This
+        // also holds if the same transaction deleted the key first.
         let has_previous = previous && !self.is_creation();
         let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))

@@ -1,7 +1,7 @@
-//! Pieces of history for watchers that are behind, bounded in records and bytes.
+//! Reads history for watchers that are behind, in pieces that are bounded in records and bytes.
 //!
-//! Whoever watches one key is read what the key index names; whoever watches more is read a part of the log, together with all
-//! others who need it. A piece is made of whole revisions.
+//! For a watcher of a single key, the key index names the records to read. For watchers of ranges, a part of the
+//! revision log is scanned once for all watchers that need it. A piece always consists of whole revisions.
 
 use super::event::EventRecord;
 use super::steps::step;
@@ -14,42 +14,43 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Records in one piece, unless a single revision has more.
+/// Limit on the records in a piece. A piece exceeds it only to complete its last revision.
 pub(super) const RECORDS_MAX: usize = 4_096;
 
 /// One piece of history.
 pub(super) struct Piece {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
-    /// The revision to go on from; everything below it was looked at.
+    /// The revision at which the next piece starts. This piece covers all requested revisions below it.
     pub(super) next: i64,
 }
 
-/// Why there is none.
+/// The reason why a piece of history cannot be read.
 pub(super) enum Missing {
-    /// The revision is compacted.
+    /// The first requested revision is compacted. The value is the compact revision.
     Compacted(i64),
-    /// It cannot be read.
+    /// A record cannot be read.
     Broken(DiskError),
-    /// The store is not to be trusted.
+    /// The store is in quarantine.
     Untrusted,
-    /// The store was replaced meanwhile: the same is to be read once more.
+    /// A snapshot replaced the store during the read, which must be retried.
     Replaced,
 }
 
-/// Changes of a key from revision `from` to `to` (both included), beyond `bytes_max` only by the last one.
+/// Reads the changes of a key from revision `from` to `to`, inclusive. The piece ends early, at the end of a revision,
+/// once it has `bytes_max` bytes.
 pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, || {
-        let (view, versions) = {
+        let (view, (versions, next)) = {
             let state = core.state.read();
             if from < state.compact_revision {
                 return Err(Missing::Compacted(state.compact_revision));
             }
             let versions = state.index.get(key);
             let first = versions.partition_point(|version| version.main < from);
-            (state.view.clone(), first_of(&versions[first..], to, bytes_max))
+            (state.view.clone(), versions_for_piece(&versions[first..], to, bytes_max))
         };
-        let (versions, next) = versions;
+
         let mut events = Vec::with_capacity(versions.len());
         for version in versions {
             let record = view.read(version.location).map_err(Missing::Broken)?;
@@ -60,9 +61,9 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
     })
 }
 
-/// Those versions up to revision `to` that fit into a piece, and the revision behind them: no more than these are copied, however
-/// many the key has.
-fn first_of(versions: &[Version], to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
+/// Returns the leading `versions` up to revision `to` that fit into a piece, and the revision at which the next piece
+/// starts. Only these versions are copied, however many the key has.
+fn versions_for_piece(versions: &[Version], to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.iter().take_while(|version| version.main <= to) {
         step();
@@ -76,19 +77,22 @@ fn first_of(versions: &[Version], to: i64, bytes_max: usize) -> (Vec<Version>, i
     (taken, to + 1)
 }
 
-/// All changes from revision `from` to `to` (both included), beyond `bytes_max` only by the last one.
+/// Reads the changes of all keys from revision `from` to `to`, inclusive. The piece ends early, at the end of a
+/// revision, once it has `bytes_max` bytes.
 pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, || {
         check(core, from)?;
         let view = core.state.read().view.clone();
         let piece = scan(core, &view, from, to, bytes_max)?;
-        // Compaction may have overtaken the reading; then records may be missing from it.
+
+        // A compaction may have passed `from` during the scan, in which case the piece may lack records.
         check(core, from)?;
         Ok(piece)
     })
 }
 
-/// Whether the history from a revision on may be told.
+/// Checks that the history from revision `from` on may be served: the store is not in quarantine, and `from` is not
+/// compacted.
 pub(super) fn check(core: &Core, from: i64) -> Result<(), Missing> {
     if core.quarantined.load(Acquire) {
         return Err(Missing::Untrusted);
@@ -109,6 +113,7 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
         if (events.len() >= RECORDS_MAX || bytes >= bytes_max) && main != last {
             return Ok(Piece { events, next: main });
         }
+
         last = main;
         bytes += record.key_value.len();
 
@@ -120,7 +125,7 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
     Ok(Piece { events, next: to + 1 })
 }
 
-/// What was read, unless the store is not to be trusted, or was replaced meanwhile.
+/// Runs `read` and returns its result, unless the store is in quarantine or was replaced during the read.
 fn trusted(core: &Core, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
     let installs = core.installs.load(Acquire);
     let piece = read();

@@ -1,4 +1,4 @@
-//! Who watches which keys: finds the watchers of a key in O(log n), and O(log n) more for each of them.
+//! An index from keys to their watchers. A lookup costs O(log n), plus O(log n) for each watcher that it finds.
 
 use super::range_tree::RangeTree;
 use super::steps::step;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-/// A watcher: its stream and its id there.
+/// Identifies a watcher by its stream and its id within that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) stream: u64,
@@ -32,7 +32,7 @@ impl PartialOrd for Address {
     }
 }
 
-/// Watchers by what they watch.
+/// A set of watchers, indexed by the key or range that each of them watches.
 #[derive(Default)]
 pub(super) struct Interests {
     singles: BTreeSet<(Bytes, Address)>,
@@ -54,7 +54,7 @@ impl Interests {
         }
     }
 
-    /// All watchers.
+    /// Returns all watchers.
     pub(super) fn all(&self) -> Vec<Address> {
         let mut all: Vec<Address> = self.singles.iter().map(|(_, address)| *address).collect();
         self.ranges.visit_all(&mut |address| all.push(address));

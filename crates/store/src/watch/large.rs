@@ -1,4 +1,5 @@
-//! The events of a revision that is too large for memory, such as a deletion of many large values with their previous values.
+//! Incremental encoding for revisions that are too large to encode in memory at once, such as a deletion of many large
+//! values for a watcher that asked for previous values.
 
 use super::event::EventRecord;
 use crate::error::Error;
@@ -7,14 +8,14 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A watcher's events are large from this size on, with the previous values that it asked for.
+/// A watcher's events count as large from this total size on, including the previous values if it asked for them.
 const LARGE_BYTES: usize = 8 << 20;
 
 /// Events of one watcher that are read and encoded one by one. Watchers do not share them.
 pub struct LargeEvents {
     /// The watcher.
     pub watch_id: i64,
-    /// How far it is when it has them.
+    /// The revision up to which the watcher has all events once these are sent.
     pub revision: i64,
     with_previous: bool,
     events: VecDeque<Arc<EventRecord>>,
@@ -38,17 +39,17 @@ impl LargeEvents {
         Self { watch_id, revision, with_previous, events: events.into(), core }
     }
 
-    /// The memory of the events before they are encoded.
+    /// Returns the memory that the remaining events occupy before they are encoded, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.events.iter().map(|event| event.bytes()).sum()
     }
 
-    /// Whether all events are taken.
+    /// Returns whether all events have been taken.
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
     }
 
-    /// The next encoded `mvccpb.Event`.
+    /// Takes the next event and returns it as an encoded `mvccpb.Event`.
     pub fn next_encoded(&mut self) -> Result<Option<Bytes>, Error> {
         let encoded = self.events.pop_front().map(|event| event.encode(self.with_previous, &self.core));
         encoded.transpose().map_err(|error| self.core.broken(&error))

@@ -1,45 +1,50 @@
-//! Where each watcher stands: among those in step, or in one of the lines for history.
+//! The stages of a watcher, and the hub's lists of the watchers at each stage.
 //!
-//! Invariant: a watcher is listed where its [`Stage`] says, and nowhere else.
+//! A watcher is either in step or waits for history in one of several ways. It is always in the list that belongs to
+//! its [`Stage`], and in no other list.
 
 use super::interests::{Address, Interests};
 use super::range_tree::RangeTree;
 use crate::range::KeyRange;
 use std::collections::BTreeSet;
 
-/// How far a watcher is. The number is the revision that it needs next.
+/// The state of a watcher. The revision in a variant is the next revision that the watcher needs. A `turn` is a ticket
+/// number: watchers with lower turns are served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It gets events as they happen.
+    /// The watcher gets events as they are published.
     InStep,
-    /// It was in step until its stream's queue was full, and is still listed there.
+    /// The watcher was in step until an event found no room. It is still in the `in_step` list, until a sweep moves it.
     Fallen(i64),
-    /// It waits for its turn, the second number, to be read the little that it needs, or the next of the much that it gets.
-    Near(i64, u64),
-    /// It waits for the pass over the log to begin, or to come by.
+    /// The watcher waits in the near queue for its next piece of history. It watches a single key, is only slightly
+    /// behind, or matches many of the records that are read for it.
+    Near { from: i64, turn: u64 },
+    /// The watcher waits for the pass (the shared scan of the log) to start or to reach its revision.
     Far(i64),
-    /// It is on the pass.
+    /// The watcher gets its events from the pass.
     Passing,
-    /// There is no room in its stream's queue. The second number is its turn.
-    Parked(i64, u64),
-    /// What it needs next is broken and may be repaired: it is left alone until then.
+    /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
+    Parked { from: i64, turn: u64 },
+    /// The watcher's next record is broken, and the watcher waits for the repair.
     Stuck(i64),
-    /// It ended; the reason waits in its stream's queue.
+    /// The watcher has ended. The reason waits in its stream's queue.
     Ended,
 }
 
 impl Stage {
-    /// Whether events are missing that have happened.
+    /// Returns whether the watcher still needs events that have already been published.
     pub(super) fn is_behind(self) -> bool {
         !matches!(self, Self::InStep | Self::Ended)
     }
 }
 
-/// The lists of a hub.
+/// The watchers of a hub, grouped by stage.
 #[derive(Default)]
 pub(super) struct Lists {
     pub(super) in_step: Interests,
+    /// Watchers in the near queue, ordered by turn.
     pub(super) near: BTreeSet<(u64, Address)>,
+    /// Watchers that wait for the pass, ordered by the next revision that they need.
     pub(super) far: BTreeSet<(i64, Address)>,
     pub(super) stuck: BTreeSet<Address>,
     /// Watchers on the pass over the log.
@@ -47,26 +52,27 @@ pub(super) struct Lists {
 }
 
 impl Lists {
+    /// Adds a watcher to the list for `stage`.
     pub(super) fn enter(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
             Stage::InStep | Stage::Fallen(_) => self.in_step.insert(range, address),
-            Stage::Near(_, turn) => drop(self.near.insert((turn, address))),
+            Stage::Near { turn, .. } => drop(self.near.insert((turn, address))),
             Stage::Far(from) => drop(self.far.insert((from, address))),
             Stage::Passing => self.passing.insert(range, address),
             Stage::Stuck(_) => drop(self.stuck.insert(address)),
-            Stage::Parked(..) | Stage::Ended => {}
+            Stage::Parked { .. } | Stage::Ended => {}
         }
     }
 
-    /// Does nothing if it is not there.
+    /// Removes a watcher from the list for `stage`. Does nothing if the watcher is not in that list.
     pub(super) fn leave(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
             Stage::InStep | Stage::Fallen(_) => self.in_step.remove(range, address),
-            Stage::Near(_, turn) => drop(self.near.remove(&(turn, address))),
+            Stage::Near { turn, .. } => drop(self.near.remove(&(turn, address))),
             Stage::Far(from) => drop(self.far.remove(&(from, address))),
             Stage::Passing => self.passing.remove(range, address),
             Stage::Stuck(_) => drop(self.stuck.remove(&address)),
-            Stage::Parked(..) | Stage::Ended => {}
+            Stage::Parked { .. } | Stage::Ended => {}
         }
     }
 }

@@ -1,10 +1,16 @@
-//! Watching: every change reaches every watcher of its key once, in order, whole transactions together.
+//! The watch hub delivers every change to every watcher of its key: exactly once, in revision order, and with all
+//! events of a transaction together.
 //!
-//! A watcher is either *in step* (the hub puts each event into its stream's queue) or *behind* (it needs history from some
-//! revision on, which is read for many watchers at once: [`catch_up`]). A watcher that starts in the past begins behind; one
-//! whose stream's queue is full falls behind, so that a slow receiver costs a bounded queue and hinders nobody; one that was
-//! given everything gets in step again. Invariant: a watcher that is in step has been given, or has in its queue, every event up
-//! to [`registry::Registry::published`].
+//! A watcher is either *in step* or *behind* (etcd says synced and unsynced). For a watcher that is in step, the hub
+//! puts each event into the queue of the watcher's stream as the change is applied. A watcher that is behind needs the
+//! history from some revision on, which `catch_up` reads from the revision log for many watchers at once.
+//!
+//! A watcher with a start revision in the past begins behind. A watcher also falls behind when its stream's queue is
+//! full, so a slow client costs a bounded queue and does not delay other clients. A watcher is in step again once it
+//! has been given all the history that it missed.
+//!
+//! The central invariant is that every event up to `Registry::published` has been delivered or queued for each watcher
+//! of its key that is in step.
 
 mod budget;
 mod catch_up;
@@ -36,10 +42,10 @@ use registry::Registry;
 use std::sync::{Arc, Weak};
 pub use stream::WatchStream;
 
-/// Tells somebody that there is something to do.
+/// A callback that notifies a stream's task or the keeper's thread that it has work to do.
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// Where streams of watchers register. Cheap to clone.
+/// The hub at which watch streams and their watchers register. It is cheap to clone.
 #[derive(Clone)]
 pub struct WatchHub {
     core: Arc<Core>,
@@ -48,70 +54,74 @@ pub struct WatchHub {
 
 struct Shared {
     registry: Mutex<Registry>,
-    /// Held during a turn of the work on history: there is one at a time.
+    /// Cache of recently read history. The lock is held for a whole catch-up turn, so only one turn runs at a time.
     working: Mutex<Recent>,
 }
 
-/// What a stream may hold.
+/// The limits of one watch stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamLimits {
-    /// Bytes of events that wait for a slow receiver; beyond it its watchers read from history when it is ready again.
-    /// A single revision is never split, so the last one may go over.
+    /// Limit on the bytes of events that are queued for a slow client. Beyond it, the stream's watchers fall behind and
+    /// read from history when the client is ready again. A revision is never split, so the last revision in the queue
+    /// may exceed the limit.
     pub queue_bytes_max: usize,
-    /// Watchers on one stream.
+    /// Maximum number of watchers on the stream.
     pub watchers_max: usize,
 }
 
-/// A watcher as its client asked for it.
+/// The parameters with which a client creates a watcher.
 #[derive(Clone, Debug)]
 pub struct WatchSpec {
-    /// The client's own id, above 0; 0: one is chosen, from 0 on.
+    /// The id that the client chose, above 0. If it is 0, the stream assigns the next free id, counting from 0.
     pub watch_id: i64,
-    /// Which keys.
+    /// The keys to watch.
     pub range: KeyRange,
-    /// The first revision wanted; 0: what comes from here on.
+    /// The first revision to deliver. 0 means only changes after the watcher's creation.
     pub start_revision: i64,
-    /// Leaves puts out.
+    /// Whether puts are filtered out.
     pub no_put: bool,
-    /// Leaves deletions out.
+    /// Whether deletions are filtered out.
     pub no_delete: bool,
-    /// With each event's previous value.
+    /// Whether each event includes the key's previous value.
     pub prev_kv: bool,
-    /// Empty answers that tell the revision reached, when nothing else was sent for an interval.
+    /// Whether the watcher gets an empty response with the current revision after an interval without events.
     pub progress_notify: bool,
 }
 
-/// Why a watcher is not made.
+/// The reason why a watcher could not be created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchRefused {
     /// The id is in use on this stream.
     DuplicateId,
     /// The range can hold no key.
     EmptyRange,
-    /// The start revision is negative (a compacted one is told by [`Delivery::Compacted`] after the creation, as in etcd).
+    /// The start revision is negative. As in etcd, a start revision that is really compacted is accepted, and then
+    /// reported by [`Delivery::Compacted`].
     Compacted,
-    /// The stream has as many as it may.
+    /// The stream already has the maximum number of watchers.
     TooMany,
 }
 
-/// What is to be sent to the client, in this order.
+/// A message for the client. Deliveries must be sent in the order in which the stream returns them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// Events of one watcher, whole revisions only.
     Events {
         /// The watcher.
         watch_id: i64,
-        /// The revision up to which the watcher has everything (for the header); at or beyond the last event.
+        /// The revision for the response header, up to which the watcher has all events. It is at least the revision of
+        /// the last event.
         revision: i64,
         /// Encoded `mvccpb.Event`s.
         events: Vec<Bytes>,
     },
-    /// Every watcher of the stream has everything up to this revision (answer to a progress request; watch id -1).
+    /// Every watcher of the stream has all events up to this revision. This is the reply to a progress request, and is
+    /// sent with watch id -1.
     Progress {
         /// The revision.
         revision: i64,
     },
-    /// This watcher has everything up to this revision (`progress_notify`).
+    /// One watcher has all events up to this revision (`progress_notify`).
     WatcherProgress {
         /// The watcher.
         watch_id: i64,
@@ -132,14 +142,15 @@ pub enum Delivery {
     },
 }
 
-/// Reads history for the watchers of a hub. Does not keep the store open.
+/// A handle with which a background thread reads history for the watchers that are behind. It does not keep the store
+/// open.
 pub struct Keeper {
     core: Weak<Core>,
     shared: Weak<Shared>,
 }
 
 impl Keeper {
-    /// One turn of bounded work; whether there may be more to do.
+    /// Does one catch-up turn, which is a bounded amount of work. Returns whether there may be more to do.
     pub fn work(&self) -> bool {
         let hub = self.core.upgrade().zip(self.shared.upgrade());
         hub.is_some_and(|(core, shared)| WatchHub { core, shared }.work())
@@ -152,14 +163,16 @@ impl WatchHub {
         Self { core, shared: Arc::new(shared) }
     }
 
-    /// Has history read by whoever calls [`Keeper::work`], on a thread of its own. `call` is called, from any thread, when there is work;
-    /// it must not block. Without a keeper each stream reads what it needs when it is asked for events.
+    /// Returns a keeper, on which the caller runs [`Keeper::work`] in a dedicated thread. The hub invokes `call`, from
+    /// any thread, when there is work; `call` must not block. Without a keeper, each stream reads the history that it
+    /// needs when it is asked for events.
     pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> Keeper {
         self.shared.registry.lock().keeper = Some(call);
         Keeper { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }
     }
 
-    /// Works on the registry, and wakes afterwards whoever has something to do: a wake may take another lock.
+    /// Runs `work` under the registry's lock, then calls the wake callbacks that `work` collected. They run after the
+    /// lock is released, because a callback may take another lock.
     fn with<T>(&self, work: impl FnOnce(&mut Registry) -> T) -> T {
         let (result, woken) = {
             let mut registry = self.shared.registry.lock();
@@ -171,49 +184,51 @@ impl WatchHub {
         result
     }
 
-    /// Opens a stream. `wake` is called, from any thread, when `next` may have something; it must not block.
+    /// Opens a stream. The hub calls `wake`, from any thread, when [`WatchStream::next`] may have something to return.
+    /// `wake` must not block.
     pub fn open_stream(&self, limits: StreamLimits, wake: Arc<dyn Fn() + Send + Sync>) -> WatchStream {
         let id = self.with(|registry| registry.open(limits, wake));
         WatchStream::new(self.clone(), id)
     }
 
-    /// Watchers in all.
+    /// Returns the total number of watchers.
     pub fn watchers(&self) -> u64 {
         self.shared.registry.lock().watchers() as u64
     }
 
-    /// Streams in all.
+    /// Returns the number of open streams.
     pub fn streams(&self) -> u64 {
         self.shared.registry.lock().streams.len() as u64
     }
 
-    /// Watchers that read from history at the moment.
+    /// Returns the number of watchers that are behind.
     pub fn slow_watchers(&self) -> u64 {
         self.shared.registry.lock().streams.values().map(|stream| stream.behind as u64).sum()
     }
 
-    /// Events that wait for their streams to take them.
+    /// Returns the number of events that wait in the queues of all streams.
     pub fn pending_events(&self) -> u64 {
         self.shared.registry.lock().streams.values().map(|stream| stream.waiting() as u64).sum()
     }
 
-    /// Whether anybody watches, so that events are worth making.
+    /// Returns whether any watcher exists. If none does, the caller need not build events.
     pub(crate) fn is_watched(&self) -> bool {
         self.shared.registry.lock().watchers() > 0
     }
 
-    /// Hands out everything up to `revision`. With `events` `None` nobody watched when the changes were made: whoever
-    /// came since reads them from history.
+    /// Publishes all changes up to `revision`. `events` is `None` if no watcher existed when the changes were applied.
+    /// Watchers that were created since then read these changes from history.
     pub(crate) fn publish(&self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         self.with(|registry| registry.publish(revision, events));
     }
 
-    /// Records that were broken can be read again.
+    /// Resumes the watchers that wait for broken records. Call it when the records can be read again.
     pub(crate) fn end_waits(&self) {
         self.with(Registry::end_waits);
     }
 
-    /// The store was replaced by a snapshot: everybody goes on from history.
+    /// Notifies the hub that a snapshot at `revision` replaced the store. Watchers read the changes that they missed
+    /// from history.
     pub(crate) fn reset(&self, revision: i64) {
         self.with(|registry| registry.reset(revision));
     }

@@ -1,7 +1,8 @@
-//! One client stream: its watchers, and what waits to be sent to it.
+//! The hub's state for one client stream: its watchers, and the bounded queue of items that wait to be sent.
 //!
-//! Owns the bounds of what waits. Invariants: everything for one watcher leaves in the order in which it was put in, whole revisions
-//! together; what was put in for a watcher that was cancelled, or that reads it once more, never leaves.
+//! A watcher's items leave the queue in the order in which they were added, and the events of a revision leave
+//! together. When a watcher is cancelled or must read its events again, its queued items are discarded and never sent.
+//! Discarding is lazy: each item carries its watcher's generation, and items of an outdated generation are skipped.
 
 use super::budget::{Budget, RevisionSize};
 use super::event::EventRecord;
@@ -12,52 +13,62 @@ use crate::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Events read from history that wait for their client, bytes. There are few, since they are read again at any time, while what happens
-/// at the moment is shared by all who wait for it.
+/// Limit on the queued bytes of events that were read from history. It is low because such events can be read again at
+/// any time, whereas the memory of a live event is shared by all streams that wait for it.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
-/// What the watchers of one stream take beyond its bound of a revision that had begun when the bound was reached, bytes; one watcher
-/// gets it whole in any case.
+/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. It bounds how
+/// far a revision can overshoot the queue's limit. The first watcher to accept a revision gets all of it, however large
+/// it is.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
-/// Room that an empty queue keeps, in items.
+/// Capacity that an empty queue keeps, in items.
 const KEPT_ITEMS_MAX: usize = 64;
 
-/// Something for a watcher.
+/// A message that is queued for a watcher.
 pub(super) enum Item {
-    /// A change; the flag says whether it was read from history.
-    Event(Arc<EventRecord>, bool),
-    /// It has everything up to this revision.
+    /// A change, which was either read from history or published live.
+    Event { event: Arc<EventRecord>, from_history: bool },
+    /// The watcher has all events up to this revision.
     Progress(i64),
-    /// It ended.
+    /// The watcher has ended.
     End(End),
 }
 
-/// Why a watcher ended.
+/// The reason why a watcher ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
-    /// What it needs next is compacted up to here.
+    /// The next revision that the watcher needs is compacted. The value is the compact revision.
     Compacted(i64),
-    /// What it needs next cannot be read.
+    /// The next record that the watcher needs cannot be read.
     Broken,
 }
 
 pub(super) struct Queued {
     pub(super) watch_id: i64,
-    /// Of the watcher when this was put in.
-    life: u64,
+    /// The watcher's generation when the item was queued.
+    generation: u64,
     pub(super) item: Item,
 }
 
-/// What came of an event.
+/// The result of offering an event to a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Given {
+    /// The event was queued.
     Taken,
-    /// The watcher left it out.
+    /// The watcher filters the event out, or starts at a later revision.
     Unwanted,
-    /// The watcher ended, or gets its events in another way.
+    /// The watcher is gone or at another stage, where it gets its events in another way.
     Elsewhere,
-    /// There is no room until something is taken: the watcher has to read from this revision on.
+    /// The queue or the shared budget has no room. The watcher must later read history from this event's revision on.
     Full,
+}
+
+/// The revision whose events are being added to a stream's queue.
+#[derive(Default)]
+struct CurrentRevision {
+    main: i64,
+    /// Upper bound of the bytes that it adds to the queue: its size, times the number of watchers that accepted it.
+    promised_bytes: usize,
 }
 
 /// One client stream.
@@ -66,26 +77,28 @@ pub(super) struct Stream {
     wake: Wake,
     pub(super) watchers: BTreeMap<i64, Watcher>,
     queue: VecDeque<Queued>,
-    /// Items of the queue that will never leave it.
-    void: usize,
-    /// Bytes of events that were put in as they happened.
+    /// Number of discarded items that are still in `queue`.
+    discarded: usize,
+    /// Bytes of queued events that were published live.
     live_bytes: usize,
-    /// Bytes of events that were read from history.
+    /// Bytes of queued events that were read from history.
     history_bytes: usize,
-    /// The revision that is being given, and what its takers may get of it, bytes.
-    revision: (i64, usize),
-    /// When the queue was last taken from, or got a new revision while it was empty, by [`Budget::now`].
+    revision: CurrentRevision,
+    /// The value of [`Budget::now`] when the stream last took from the queue, or when the only revision in the queue
+    /// last grew.
     pub(super) moved_at: u64,
-    /// Whether `wake` was called since the queue was last taken from.
+    /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
+    /// Whether a progress request waits for its reply.
     pub(super) progress_asked: bool,
     next_id: i64,
-    /// Watchers that are behind, and those of them that wait for a broken record.
+    /// Number of watchers that are behind.
     pub(super) behind: usize,
+    /// Number of watchers that wait for the repair of a broken record. They are included in `behind`.
     pub(super) stuck: usize,
-    /// Watchers that wait for room, by the turn in which they came.
+    /// Turn and id of each watcher that waits for room in the queue.
     pub(super) parked: BTreeSet<(u64, i64)>,
-    /// Start revisions that were not reached when their watchers were made.
+    /// Start revision and id of each watcher whose start revision was in the future when it was created.
     ahead: BTreeSet<(i64, i64)>,
 }
 
@@ -96,10 +109,10 @@ impl Stream {
             wake,
             watchers: BTreeMap::new(),
             queue: VecDeque::new(),
-            void: 0,
+            discarded: 0,
             live_bytes: 0,
             history_bytes: 0,
-            revision: (0, 0),
+            revision: CurrentRevision::default(),
             moved_at: 0,
             woken: false,
             progress_asked: false,
@@ -111,14 +124,15 @@ impl Stream {
         }
     }
 
-    /// Notes the wake to call, unless it was called already.
+    /// Adds the stream's wake callback to `woken`, unless the stream was already woken since it last took from the
+    /// queue.
     pub(super) fn wake_once(&mut self, woken: &mut Vec<Wake>) {
         if !std::mem::replace(&mut self.woken, true) {
             woken.push(self.wake.clone());
         }
     }
 
-    /// An id that no watcher has.
+    /// Returns an id that no watcher of this stream has.
     pub(super) fn free_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -131,7 +145,7 @@ impl Stream {
         self.watchers.len() >= self.limits.watchers_max
     }
 
-    /// Takes a watcher in; `published`: what was handed out so far.
+    /// Adds a watcher. `published` is the hub's latest published revision.
     pub(super) fn add(&mut self, watcher: Watcher, published: i64) {
         let watch_id = watcher.spec.watch_id;
         if watcher.spec.start_revision > published {
@@ -140,61 +154,64 @@ impl Stream {
         self.watchers.insert(watch_id, watcher);
     }
 
-    /// Lets go of a watcher and of all that waits for it.
+    /// Removes a watcher and discards its queued items.
     pub(super) fn remove(&mut self, watch_id: i64) -> Option<Watcher> {
         let watcher = self.watchers.remove(&watch_id)?;
         self.ahead.remove(&(watcher.spec.start_revision, watch_id));
-        self.give_up(watcher.queued);
+        self.discard(watcher.queued);
         Some(watcher)
     }
 
-    /// So many items of the queue became void. They are removed when they are the larger part of it: each costs its share once.
-    pub(super) fn give_up(&mut self, items: usize) {
-        self.void += items;
-        if self.void * 2 <= self.queue.len() {
+    /// Records that `items` more queued items are discarded. Discarded items are removed only once they make up more
+    /// than half of the queue, so the amortized cost per item is constant.
+    pub(super) fn discard(&mut self, items: usize) {
+        self.discarded += items;
+        if self.discarded * 2 <= self.queue.len() {
             return;
         }
+
         let watchers = &self.watchers;
         let (mut live_bytes, mut history_bytes) = (0, 0);
         self.queue.retain(|queued| {
             step();
-            let stays = watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.life == queued.life);
+            let stays = watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.generation == queued.generation);
             match &queued.item {
-                Item::Event(event, true) if stays => history_bytes += event.bytes(),
-                Item::Event(event, false) if stays => live_bytes += event.bytes(),
+                Item::Event { event, from_history: true } if stays => history_bytes += event.bytes(),
+                Item::Event { event, from_history: false } if stays => live_bytes += event.bytes(),
                 _ => {}
             }
             stays
         });
-        (self.void, self.live_bytes, self.history_bytes) = (0, live_bytes, history_bytes);
+        (self.discarded, self.live_bytes, self.history_bytes) = (0, live_bytes, history_bytes);
     }
 
-    /// Items that wait.
+    /// Returns the number of items that wait to be sent.
     pub(super) fn waiting(&self) -> usize {
-        self.queue.len() - self.void
+        self.queue.len() - self.discarded
     }
 
-    /// Whether some watcher was asked to begin at a revision that has not happened.
+    /// Returns whether any watcher has a start revision after `published`.
     pub(super) fn is_ahead(&self, published: i64) -> bool {
         self.ahead.last().is_some_and(|(start, _)| *start > published)
     }
 
-    /// Whether there is more to take.
+    /// Returns whether the queue holds any items.
     pub(super) fn has_more(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Whether everything that happened has left.
+    /// Returns whether the stream has taken all published events: the queue is empty and no watcher is behind.
     pub(super) fn is_settled(&self) -> bool {
         self.queue.is_empty() && self.behind == 0
     }
 
-    /// Whether more may be read from history for this stream.
+    /// Returns whether the queue has room for more events from history.
     pub(super) fn has_room_for_history(&self) -> bool {
         self.history_bytes < HISTORY_BYTES_MAX
     }
 
-    /// Puts an event in for a watcher that is at `stage`.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. Limits are checked only at the watcher's
+    /// first event of a revision, so a revision is never split.
     pub(super) fn give(
         &mut self,
         watch_id: i64,
@@ -206,7 +223,7 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // A watcher that leaves an event out costs a visit all the same.
+        // The budget is charged before filtering, because a visit takes time even if the watcher filters the event out.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -220,86 +237,99 @@ impl Stream {
         if left_out || event.main < watcher.first {
             return Given::Unwanted;
         }
+
+        // At the first event of a revision, the watcher accepts either the whole revision or none of it.
         if watcher.taking != event.main {
-            if self.revision.0 != event.main || self.queue.is_empty() {
-                self.revision = (event.main, 0);
+            if self.revision.main != event.main || self.queue.is_empty() {
+                self.revision = CurrentRevision { main: event.main, promised_bytes: 0 };
             }
-            let promised = self.revision.1 + revision.bytes;
+            let promised = self.revision.promised_bytes + revision.bytes;
             let is_full = match from_history {
                 true => self.history_bytes >= HISTORY_BYTES_MAX,
                 false => self.live_bytes >= self.limits.queue_bytes_max,
             };
-            if is_full || (self.revision.1 > 0 && promised > REVISION_BYTES_MAX) {
+            if is_full || (self.revision.promised_bytes > 0 && promised > REVISION_BYTES_MAX) {
                 return Given::Full;
             }
-            self.revision.1 = promised;
+            self.revision.promised_bytes = promised;
             watcher.taking = event.main;
         }
+
         let bytes = if from_history { &mut self.history_bytes } else { &mut self.live_bytes };
         *bytes += event.bytes();
         watcher.queued += 1;
         budget.note_queued(size_of::<Queued>() + event.note_queued());
-        if self.queue.front().is_none_or(|oldest| matches!(&oldest.item, Item::Event(old, _) if old.main == event.main))
-        {
-            // A stream cannot take a revision before all of it is there.
+
+        let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
+        if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
+            // A stream cannot take a revision until all of it is queued, so the queue does not age before that.
             self.moved_at = budget.now();
         }
 
-        let item = Item::Event(event.clone(), from_history);
-        self.queue.push_back(Queued { watch_id, life: watcher.life, item });
+        let item = Item::Event { event: event.clone(), from_history };
+        self.queue.push_back(Queued { watch_id, generation: watcher.generation, item });
         Given::Taken
     }
 
-    /// Puts something in behind all that waits.
+    /// Appends an item to the queue without checking any limit.
     pub(super) fn put(&mut self, watch_id: i64, item: Item) {
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
             watcher.queued += 1;
-            self.queue.push_back(Queued { watch_id, life: watcher.life, item });
+            self.queue.push_back(Queued { watch_id, generation: watcher.generation, item });
         }
     }
 
-    /// Takes items out until `bytes_max` are reached, but whole revisions. What stays is shared by all streams that wait for it; what
-    /// is taken becomes each one's own.
+    /// Takes items from the queue until they reach `bytes_max`, and then completes the current revision. The limit
+    /// matters because queued events share their memory with other streams, while each stream holds its own copy of the
+    /// events that it has taken.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);
         while let Some(next) = self.queue.front() {
             if bytes >= bytes_max
-                && !matches!(&next.item, Item::Event(event, _) if revision.is_none_or(|main| main == event.main))
+                && !matches!(&next.item, Item::Event { event, .. } if revision.is_none_or(|main| main == event.main))
                 && !taken.is_empty()
             {
                 break;
             }
+
             let queued = self.queue.pop_front().expect("looked at above");
-            if let Item::Event(event, from_history) = &queued.item {
+            if let Item::Event { event, from_history } = &queued.item {
                 let held = if *from_history { &mut self.history_bytes } else { &mut self.live_bytes };
                 *held -= event.bytes();
             }
-            match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.life == queued.life) {
+            match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.generation == queued.generation) {
                 Some(watcher) => {
                     watcher.queued -= 1;
-                    if let Item::Event(event, _) = &queued.item {
+                    if let Item::Event { event, .. } = &queued.item {
                         watcher.active = true;
                         bytes += event.bytes() + if watcher.spec.prev_kv { event.previous_bytes as usize } else { 0 };
                         revision = Some(event.main);
                     }
                     taken.push(queued);
                 }
-                None => self.void -= 1,
+                None => self.discarded -= 1,
             }
         }
+
         if self.queue.is_empty() {
+            debug_assert_eq!(
+                (self.discarded, self.live_bytes, self.history_bytes),
+                (0, 0, 0),
+                "counters of an empty queue"
+            );
             self.queue.shrink_to(KEPT_ITEMS_MAX);
         }
         taken
     }
 
-    /// Drops the events that wait. Returns the watchers that go on, each with the first revision that it lost.
+    /// Drops all queued items except the notices that a watcher has ended. Returns a map from watch id to the first
+    /// lost revision, for the watchers that lost events and have not ended.
     pub(super) fn drop_events(&mut self) -> BTreeMap<i64, i64> {
         let mut lost = BTreeMap::new();
         for queued in std::mem::take(&mut self.queue) {
             let Some(watcher) = self.watchers.get_mut(&queued.watch_id) else { continue };
-            if watcher.life != queued.life {
+            if watcher.generation != queued.generation {
                 continue;
             }
             if matches!(queued.item, Item::End(_)) {
@@ -308,17 +338,18 @@ impl Stream {
             }
 
             watcher.queued -= 1;
-            if let Item::Event(event, _) = &queued.item
+            if let Item::Event { event, .. } = &queued.item
                 && watcher.stage != Stage::Ended
             {
                 lost.entry(queued.watch_id).or_insert(event.main);
             }
         }
-        (self.void, self.live_bytes, self.history_bytes) = (0, 0, 0);
+
+        (self.discarded, self.live_bytes, self.history_bytes) = (0, 0, 0);
         lost
     }
 
-    /// The next watchers for whom there is room again.
+    /// Returns the ids of the first `count` parked watchers, or no ids if the queue still has no room for history.
     pub(super) fn unparked(&self, count: usize) -> Vec<i64> {
         if !self.has_room_for_history() {
             return Vec::new();
@@ -326,7 +357,7 @@ impl Stream {
         self.parked.iter().take(count).map(|(_, watch_id)| *watch_id).collect()
     }
 
-    /// A watcher in step falls behind, at a revision that it did not get.
+    /// Marks a watcher that was in step as behind. `revision` is the first revision that it did not get.
     pub(super) fn fall(&mut self, watch_id: i64, revision: i64) {
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
             watcher.stage = Stage::Fallen(revision.max(watcher.first));

@@ -1,7 +1,8 @@
-//! Watched ranges in a balanced tree that finds the ranges around a key in O(log n) for each of them.
+//! An interval tree of watched ranges. It finds the ranges that contain a key in O(log n) per range found.
 //!
-//! Owns the tree's order and balance. Invariants: entries are ordered by start, end and watcher; the heights of a node's two
-//! sides differ by one at the most; `reach` is the greatest end of a node and all below it.
+//! The tree is an AVL tree: entries are ordered by start, end and watcher, and the heights of a node's two subtrees
+//! differ by at most one. Each node also stores `reach`, the greatest range end in its subtree, so a search can skip
+//! subtrees whose ranges all end at or before the key.
 
 use super::interests::Address;
 use super::steps::step;
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use std::cmp::Ordering;
 use std::mem;
 
-/// Where a range ends, in order.
+/// The exclusive end of a range. `Open` sorts after every key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
     Before(Bytes),
@@ -42,6 +43,7 @@ impl Entry {
 
 struct Node {
     entry: Entry,
+    /// The greatest range end in this node's subtree, including the node itself.
     reach: End,
     height: u8,
     sides: [Link; 2],
@@ -49,11 +51,11 @@ struct Node {
 
 type Link = Option<Box<Node>>;
 
-/// The places in [`Node::sides`].
+/// Indexes into [`Node::sides`].
 const LEFT: usize = 0;
 const RIGHT: usize = 1;
 
-/// Ranges and who watches them.
+/// A set of watchers with their ranges.
 #[derive(Default)]
 pub(super) struct RangeTree {
     root: Link,
@@ -72,7 +74,7 @@ impl RangeTree {
         remove(&mut self.root, &Entry::new(range, address));
     }
 
-    /// Takes the first watcher out.
+    /// Removes and returns the first watcher in the tree's order.
     pub(super) fn pop_first(&mut self) -> Option<Address> {
         self.root.is_some().then(|| pop_first(&mut self.root).address)
     }
@@ -87,10 +89,10 @@ impl RangeTree {
         visit_all(&self.root, each);
     }
 
-    /// Panics unless every invariant holds; answers how many watchers there are.
+    /// Panics unless every invariant holds. Returns the number of watchers.
     #[cfg(test)]
     pub(super) fn check(&self) -> usize {
-        check(&self.root).2
+        check(&self.root).entries
     }
 }
 
@@ -99,36 +101,38 @@ fn height(link: &Link) -> u8 {
 }
 
 impl Node {
-    /// Restores what a node says about all below it.
-    fn measure(&mut self) {
+    /// Recomputes the node's `height` and `reach` from its children.
+    fn update_summary(&mut self) {
         self.height = 1 + height(&self.sides[LEFT]).max(height(&self.sides[RIGHT]));
         let below = self.sides.iter().flatten().map(|node| &node.reach).max();
         self.reach = below.map_or(&self.entry.end, |below| below.max(&self.entry.end)).clone();
     }
 }
 
-/// Has the node on one side take the place of its parent.
-fn lift(node: &mut Box<Node>, side: usize) {
+/// Rotates a subtree so that the child on `side` takes the place of `node`.
+fn rotate_up(node: &mut Box<Node>, side: usize) {
     let mut child = node.sides[side].take().expect("only a higher side is rotated");
     node.sides[side] = child.sides[1 - side].take();
-    node.measure();
+    node.update_summary();
     mem::swap(node, &mut child);
     node.sides[1 - side] = Some(child);
-    node.measure();
+    node.update_summary();
 }
 
-/// Restores the invariants of a node one of whose sides changed its height by one at the most.
+/// Restores the invariants of a node after the height of one of its subtrees changed by at most one.
 fn balance(node: &mut Box<Node>) {
     let [left, right] = node.sides.each_ref().map(height);
     if left.abs_diff(right) <= 1 {
-        return node.measure();
+        return node.update_summary();
     }
+
+    // Rotate the higher child up. If its inner subtree is the higher one, a double rotation is needed.
     let (higher, lower) = if left > right { (LEFT, RIGHT) } else { (RIGHT, LEFT) };
     let child = node.sides[higher].as_mut().expect("the higher side");
     if height(&child.sides[lower]) > height(&child.sides[higher]) {
-        lift(child, lower);
+        rotate_up(child, lower);
     }
-    lift(node, higher);
+    rotate_up(node, higher);
 }
 
 fn insert(link: &mut Link, entry: Entry) {
@@ -161,7 +165,7 @@ fn remove(link: &mut Link, entry: &Entry) {
     balance(node);
 }
 
-/// Takes the first entry out of a tree that has one.
+/// Removes and returns the first entry of a subtree, which must not be empty.
 fn pop_first(link: &mut Link) -> Entry {
     step();
     let node = link.as_mut().expect("the caller looked");
@@ -195,16 +199,25 @@ fn visit_all(link: &Link, each: &mut dyn FnMut(Address)) {
     }
 }
 
-/// Height, reach and number of entries.
+/// The properties of a subtree, computed from its entries.
 #[cfg(test)]
-fn check(link: &Link) -> (u8, Option<End>, usize) {
-    let Some(node) = link else { return (0, None, 0) };
+#[derive(Default)]
+struct Checked {
+    height: u8,
+    reach: Option<End>,
+    entries: usize,
+}
+
+/// Panics unless the invariants hold in a subtree.
+#[cfg(test)]
+fn check(link: &Link) -> Checked {
+    let Some(node) = link else { return Checked::default() };
     let (left, right) = (check(&node.sides[LEFT]), check(&node.sides[RIGHT]));
-    assert!(left.0.abs_diff(right.0) <= 1, "balance");
-    assert_eq!(node.height, 1 + left.0.max(right.0), "height");
+    assert!(left.height.abs_diff(right.height) <= 1, "balance");
+    assert_eq!(node.height, 1 + left.height.max(right.height), "height");
     assert!(node.sides[LEFT].as_ref().is_none_or(|left| left.entry < node.entry), "order");
     assert!(node.sides[RIGHT].as_ref().is_none_or(|right| right.entry > node.entry), "order");
-    let reach = [left.1, right.1, Some(node.entry.end.clone())].into_iter().flatten().max();
+    let reach = [left.reach, right.reach, Some(node.entry.end.clone())].into_iter().flatten().max();
     assert_eq!(Some(&node.reach), reach.as_ref(), "reach");
-    (node.height, reach, left.2 + right.2 + 1)
+    Checked { height: node.height, reach, entries: left.entries + right.entries + 1 }
 }

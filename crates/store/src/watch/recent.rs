@@ -1,7 +1,9 @@
-//! Pieces of the log that were read lately: after a restart many watchers want the same history, and some take it faster than others.
-//! Their events are read and encoded once.
+//! A small LRU cache of recently read pieces of the log.
 //!
-//! Invariant: what is kept is of the store in use, and bounded; it is given up when nobody is behind.
+//! After a restart, many watchers want the same history, but their clients consume it at different speeds. With the
+//! cache, their events are still read and encoded only once.
+//!
+//! The cache is bounded. It is cleared when a snapshot replaces the store, and when no watcher waits for a read.
 
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
@@ -11,58 +13,68 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Bytes of records in one piece, unless a single revision has more.
+/// Limit on the bytes of records in a piece. A piece exceeds it only to complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
-/// Pieces that are kept.
+/// Maximum number of pieces in the cache.
 const PIECES_MAX: usize = 4;
 
-/// A part of a piece.
+/// The part of a piece that a read asked for.
 pub(super) struct Part {
     piece: Arc<Piece>,
     events: Range<usize>,
-    /// The revision to go on from; everything below it was looked at.
+    /// The revision at which the next read starts. This part covers all requested revisions below it.
     pub(super) next: i64,
 }
 
 impl Part {
-    /// The changes, in order, whole revisions.
+    /// Returns the changes in order. They form whole revisions.
     pub(super) fn events(&self) -> &[Arc<EventRecord>] {
         &self.piece.events[self.events.clone()]
     }
 }
 
-/// The pieces, each with its first revision, those used last behind the others.
+/// A piece in the cache.
+struct Cached {
+    /// First revision that the piece covers.
+    first: i64,
+    piece: Arc<Piece>,
+}
+
+/// The cache of pieces.
 #[derive(Default)]
 pub(super) struct Recent {
-    /// [`Core::installs`] when they were read.
+    /// Value of [`Core::installs`] when the pieces were read.
     installs: u64,
-    pieces: VecDeque<(i64, Arc<Piece>)>,
+    /// The pieces, least recently used first.
+    pieces: VecDeque<Cached>,
 }
 
 impl Recent {
-    /// Gives the memory back.
+    /// Empties the cache and frees its memory.
     pub(super) fn clear(&mut self) {
         self.pieces = VecDeque::new();
     }
 
-    /// Changes from revision `from` to `to` (both included), as many as there are in one piece.
+    /// Returns the changes from revision `from` to `to`, inclusive, or as many of them as one piece holds.
     pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<Part, Missing> {
         let installs = core.installs.load(Acquire);
         if std::mem::replace(&mut self.installs, installs) != installs {
             self.clear();
         }
-        let position = self.pieces.iter().position(|(first, piece)| *first <= from && from < piece.next);
+
+        let position = self.pieces.iter().position(|cached| cached.first <= from && from < cached.piece.next);
         let piece = match position.and_then(|position| self.pieces.remove(position)) {
-            Some((first, piece)) => {
-                self.pieces.push_back((first, piece.clone()));
+            Some(Cached { first, piece }) => {
+                self.pieces.push_back(Cached { first, piece: piece.clone() });
                 history::check(core, from)?;
                 piece
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // One that ends with what there is soon has a longer one beside it.
+                // A piece that reaches `to` is not cached: the log keeps growing, so a longer piece would soon
+                // supersede it.
                 if piece.next <= to {
-                    self.pieces.push_back((from, piece.clone()));
+                    self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }
                 if self.pieces.len() > PIECES_MAX {
                     self.pieces.pop_front();
@@ -70,6 +82,7 @@ impl Recent {
                 piece
             }
         };
+
         let first = piece.events.partition_point(|event| event.main < from);
         let end = piece.events.partition_point(|event| event.main <= to);
         let next = piece.next.min(to + 1);

@@ -1,7 +1,8 @@
-//! Who watches what. Everything here happens under the hub's one lock, so nothing here may take long: what concerns many watchers
-//! is done for [`BATCH`] of them at a time, and publishing costs what the watchers of a key get.
+//! The registry of all streams and watchers. It publishes events and moves watchers between stages.
 //!
-//! Not here: the reading of history ([`super::catch_up`]).
+//! Everything here runs under the hub's single lock, so no operation may take long. Work on many watchers is done in
+//! batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. History is read in
+//! [`super::catch_up`], outside the lock.
 
 use super::budget::{Budget, RevisionSize};
 use super::catch_up::Pass;
@@ -15,64 +16,74 @@ use crate::range::RangeEnd;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Watchers that are seen to while the lock is held: about a millisecond at the most.
+/// Number of watchers processed during one hold of the lock, which takes at most about a millisecond.
 pub(super) const BATCH: usize = 1_024;
-/// A watcher that is behind by fewer revisions is read them without waiting for the pass over the log.
+/// A watcher that is behind by fewer revisions than this enters the near queue instead of waiting for the pass.
 const NEAR_REVISIONS: i64 = 4_096;
-/// Watchers that leave their parking place when their client has taken something.
+/// Maximum number of parked watchers that resume each time their stream takes from its queue.
 const UNPARKED: usize = 256;
 
-/// Visits to watchers that have fallen behind or are closed, after which a publication takes them off its list at once.
+/// Limit on the visits that one publication wastes on watchers that have fallen behind or whose stream is closed.
+/// Beyond it, they are removed from the `in_step` list at once, instead of by a later sweep.
 const WASTED_VISITS_MAX: usize = 1 << 20;
 
 /// One watcher.
 pub(super) struct Watcher {
     pub(super) spec: WatchSpec,
-    /// Tells what was queued for it from what was queued for others that had its id, or for itself before it fell back.
-    pub(super) life: u64,
+    /// A unique number that tags the watcher's queued items. It distinguishes them from the items of an earlier watcher
+    /// with the same id, and changes when the watcher's own items are discarded.
+    pub(super) generation: u64,
     pub(super) stage: Stage,
-    /// Events below it are not for this watcher.
+    /// The first revision that the watcher needs. Older events are skipped.
     pub(super) first: i64,
-    /// The revision whose events it is being given, so that a full queue never splits one.
+    /// The revision that the stream's queue last accepted for this watcher. Its remaining events are queued even if the
+    /// queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// The revision that the shared budget has promised it.
+    /// The revision for which the watcher has reserved room in the shared budget.
     pub(super) visiting: i64,
-    /// Items that wait for it.
+    /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
-    /// When all that waits for it is sent, it has everything up to here, if that is beyond the last event.
+    /// The published revision when the watcher last got in step. Once its queued items are sent, the watcher has all
+    /// events up to this revision, which may be later than its last event.
     pub(super) reached: i64,
-    /// Whether anything was sent since the last progress interval.
+    /// Whether an event was sent to the watcher in the current progress interval.
     pub(super) active: bool,
+}
+
+/// The watchers of a closed stream that are still in the lists.
+struct ClosedStream {
+    stream: u64,
+    watchers: BTreeMap<i64, Watcher>,
 }
 
 /// All streams and watchers.
 #[derive(Default)]
 pub(super) struct Registry {
-    /// Everything up to here was handed out.
+    /// The revision up to which all events have been published.
     pub(super) published: i64,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) lists: Lists,
-    /// Those whose stage says so, and some that have ended since.
+    /// The watchers at `Stage::Fallen`, and some that have left this stage since they fell.
     fallen: Vec<Address>,
-    /// Watchers of streams that are closed, still listed.
-    closed: Vec<(u64, BTreeMap<i64, Watcher>)>,
-    /// Streams that have taken nothing for long, and lose their queues.
+    /// Closed streams whose watchers the sweep has yet to remove from the lists.
+    closed: Vec<ClosedStream>,
+    /// Ids of streams that have taken nothing for a long time, and whose queues the sweep will drop.
     stale: Vec<u64>,
     pub(super) budget: Budget,
     watchers: usize,
     next_stream: u64,
-    next_life: u64,
+    next_generation: u64,
     next_turn: u64,
     pub(super) pass: Pass,
-    /// Calls the keeper, if there is one.
+    /// The callback that wakes the keeper, if there is a keeper.
     pub(super) keeper: Option<Wake>,
-    /// Whether it was called since it last began to work.
+    /// Whether the keeper was woken since it began its last turn.
     pub(super) is_keeper_called: bool,
-    /// Whom to wake when the lock is released.
+    /// Wake callbacks to call after the lock is released.
     pub(super) woken: Vec<Wake>,
 }
 
-/// Calls `each` with every event, and the size of its revision.
+/// Calls `each` with every event and the size of the event's revision.
 pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, RevisionSize)) {
     for revision in events.chunk_by(|left, right| left.main == right.main) {
         let size = RevisionSize { events: revision.len(), bytes: revision.iter().map(|event| event.bytes()).sum() };
@@ -82,10 +93,10 @@ pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMu
 
 impl Registry {
     pub(super) fn new(revision: i64) -> Self {
-        Self { published: revision, next_stream: 1, next_life: 1, ..Self::default() }
+        Self { published: revision, next_stream: 1, next_generation: 1, ..Self::default() }
     }
 
-    /// The watcher at an address, unless it has ended or its stream is closed.
+    /// Returns the watcher at an address, or `None` if it was removed or its stream is closed.
     pub(super) fn watcher(&self, address: Address) -> Option<&Watcher> {
         self.streams.get(&address.stream)?.watchers.get(&address.watch_id)
     }
@@ -105,18 +116,18 @@ impl Registry {
         id
     }
 
-    /// Ends a stream. Its watchers are taken off the lists by [`Self::sweep`].
+    /// Closes a stream. [`Self::sweep`] later removes its watchers from the lists.
     pub(super) fn close(&mut self, stream: u64) {
         if let Some(closed) = self.streams.remove(&stream)
             && !closed.watchers.is_empty()
         {
             self.watchers -= closed.watchers.len();
-            self.closed.push((stream, closed.watchers));
+            self.closed.push(ClosedStream { stream, watchers: closed.watchers });
             self.call_keeper(stream);
         }
     }
 
-    /// There is work for the keeper; without one the stream does it, when it is asked for events.
+    /// Wakes the keeper. If there is no keeper, wakes `stream`, which does the work when it is next asked for events.
     fn call_keeper(&mut self, stream: u64) {
         if let Some(keeper) = &self.keeper {
             if !std::mem::replace(&mut self.is_keeper_called, true) {
@@ -127,7 +138,7 @@ impl Registry {
         }
     }
 
-    /// Makes a watcher; answers its id and the published revision.
+    /// Creates a watcher. Returns its id and the published revision.
     pub(super) fn create(&mut self, stream_id: u64, mut spec: WatchSpec) -> Result<(i64, i64), WatchRefused> {
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else {
@@ -147,14 +158,18 @@ impl Registry {
         if stream.is_full_of_watchers() {
             return Err(WatchRefused::TooMany);
         }
+
         let first = if spec.start_revision == 0 { published + 1 } else { spec.start_revision };
         let address = Address { stream: stream_id, watch_id: spec.watch_id };
-        let life = self.next_life;
-        self.next_life += 1;
-        // Listed nowhere yet.
-        let (stage, taking, visiting, queued, reached, active) = (Stage::Ended, 0, 0, 0, 0, false);
-        stream.add(Watcher { spec, life, stage, first, taking, visiting, queued, reached, active }, published);
+        let generation = self.next_generation;
+        self.next_generation += 1;
+        // The watcher starts as `Ended`, because that stage belongs to no list.
+        let stage = Stage::Ended;
+        let watcher =
+            Watcher { spec, generation, stage, first, taking: 0, visiting: 0, queued: 0, reached: 0, active: false };
+        stream.add(watcher, published);
         self.watchers += 1;
+
         if first <= published {
             self.line_up(address, first);
         } else {
@@ -172,25 +187,28 @@ impl Registry {
         is_known
     }
 
-    /// Takes a watcher from one stage to another: the only way there is, but for falling.
+    /// Moves a watcher to another stage, and updates the lists and the stream's counters. Every change of stage goes
+    /// through this function, except for `Stream::fall`.
     pub(super) fn set_stage(&mut self, address: Address, stage: Stage) {
         let Address { stream, watch_id } = address;
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // A promise holds only where it was made.
+        // A reservation in the shared budget is valid only for the stage at which it was made.
         watcher.visiting = 0;
+
         self.lists.leave(&watcher.spec.range, address, before);
         self.lists.enter(&watcher.spec.range, address, stage);
-        if let Stage::Near(from, _) | Stage::Far(from) = stage {
+        if let Stage::Near { from, .. } | Stage::Far(from) = stage {
             watcher.first = from;
         }
-        if let Stage::Parked(_, turn) = before {
+        if let Stage::Parked { turn, .. } = before {
             stream.parked.remove(&(turn, watch_id));
         }
-        if let Stage::Parked(_, turn) = stage {
+        if let Stage::Parked { turn, .. } = stage {
             stream.parked.insert((turn, watch_id));
         }
+
         stream.behind = stream.behind + usize::from(stage.is_behind()) - usize::from(before.is_behind());
         let is_stuck = |stage: Stage| usize::from(matches!(stage, Stage::Stuck(_)));
         stream.stuck = stream.stuck + is_stuck(stage) - is_stuck(before);
@@ -199,13 +217,14 @@ impl Registry {
         }
     }
 
-    /// Has a watcher wait for the history from a revision on.
+    /// Queues a watcher for the history from revision `from` on.
     pub(super) fn line_up(&mut self, address: Address, from: i64) {
         self.line_up_for(address, from, false);
     }
 
-    /// The same; one that gets much of what is read does not wait for the pass.
-    pub(super) fn line_up_for(&mut self, address: Address, from: i64, gets_much: bool) {
+    /// Queues a watcher for the history from revision `from` on. `is_dense` means that the watcher matches many of the
+    /// records that are read for it. Such a watcher enters the near queue however far behind it is.
+    pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
         }
@@ -214,40 +233,44 @@ impl Registry {
         if !stream.has_room_for_history() {
             return self.park(address, from);
         }
+
         let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
-        let is_near = is_single || gets_much || self.published - from < NEAR_REVISIONS;
-        let stage = if is_near { Stage::Near(from, self.turn()) } else { Stage::Far(from) };
+        let is_near = is_single || is_dense || self.published - from < NEAR_REVISIONS;
+        let stage = if is_near { Stage::Near { from, turn: self.turn() } } else { Stage::Far(from) };
         self.set_stage(address, stage);
         self.call_keeper(address.stream);
     }
 
-    /// Has a watcher wait until its client has taken something.
+    /// Parks a watcher until its stream next takes from the queue. The watcher then resumes at revision `from`.
     pub(super) fn park(&mut self, address: Address, from: i64) {
-        let stage = Stage::Parked(from, self.turn());
+        let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // Its queue may be empty, if the shared budget had no room.
+        // If it was the shared budget that had no room, the queue may be empty. Without this wake-up the stream would
+        // then never take from it.
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
     }
 
+    /// Returns the next ticket number, which orders waiting watchers by arrival.
     fn turn(&mut self) -> u64 {
         self.next_turn += 1;
         self.next_turn
     }
 
-    /// A watcher has everything: from here on it gets events as they happen.
+    /// Puts a watcher in step after it has caught up, so that it gets further events as they are published.
     pub(super) fn join(&mut self, address: Address) {
         self.set_stage(address, Stage::InStep);
         let published = self.published;
         let stream = self.streams.get_mut(&address.stream);
         if let Some(watcher) = stream.and_then(|stream| stream.watchers.get_mut(&address.watch_id)) {
-            (watcher.first, watcher.reached) = (watcher.spec.start_revision.max(published + 1), published);
+            watcher.first = watcher.spec.start_revision.max(published + 1);
+            watcher.reached = published;
         }
     }
 
-    /// Ends a watcher; its client is told behind all that waits for it.
+    /// Ends a watcher. Its client gets the reason after all items that are already queued.
     pub(super) fn end(&mut self, address: Address, end: End) {
         self.set_stage(address, Stage::Ended);
         if let Some(stream) = self.streams.get_mut(&address.stream) {
@@ -256,18 +279,23 @@ impl Registry {
         }
     }
 
-    /// What waits for a watcher is given up: it is to be read once more.
-    pub(super) fn begin_again(&mut self, address: Address) {
-        let life = self.next_life;
-        self.next_life += 1;
+    /// Discards a watcher's queued items by starting a new generation. The caller must arrange for the events to be
+    /// read again.
+    pub(super) fn discard_queued(&mut self, address: Address) {
+        let generation = self.next_generation;
+        self.next_generation += 1;
         let Some(stream) = self.streams.get_mut(&address.stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&address.watch_id) else { return };
-        (watcher.life, watcher.taking, watcher.reached) = (life, 0, 0);
+        watcher.generation = generation;
+        watcher.taking = 0;
+        watcher.reached = 0;
+
         let queued = std::mem::take(&mut watcher.queued);
-        stream.give_up(queued);
+        stream.discard(queued);
     }
 
-    /// Hands events to everybody in step.
+    /// Queues the events up to `revision` for all watchers that are in step. If `events` is `None`, these watchers read
+    /// the changes from history instead.
     pub(super) fn publish(&mut self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         match events {
             Some(events) => {
@@ -280,6 +308,8 @@ impl Registry {
                         self.unlist_absent();
                     }
                 });
+
+                // The keeper's sweep checks for stale queues. No stream has the id 0.
                 if self.budget.is_check_due() {
                     self.call_keeper(0);
                 }
@@ -290,25 +320,28 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    /// Returns how many watchers were visited that are listed in vain.
+    /// Queues one event for the watchers of its key that are in step. Returns the number of visits that were wasted on
+    /// watchers that have fallen behind or whose stream is closed.
     fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
-        let (fallen_before, mut wasted) = (fallen.len(), 0);
+        let fallen_before = fallen.len();
+        let mut wasted = 0;
         lists.in_step.visit(&event.key(), &mut |address| {
-            // Those of streams that are closed are taken off the list later.
+            // The watchers of a closed stream stay in the list until a sweep removes them.
             let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
             match stream.give(address.watch_id, event, revision, Stage::InStep, budget) {
                 Given::Taken => stream.wake_once(woken),
                 Given::Unwanted => {}
                 Given::Elsewhere => wasted += 1,
                 Given::Full => {
-                    // To list it elsewhere takes longer than to give it the event: that is done later.
+                    // Moving a watcher to another list costs more than queueing an event, so the sweep does it later.
                     stream.fall(address.watch_id, event.main);
                     stream.wake_once(woken);
                     fallen.push(address);
                 }
             }
         });
+
         if let Some(address) = fallen[fallen_before..].first() {
             let stream = address.stream;
             self.call_keeper(stream);
@@ -316,7 +349,7 @@ impl Registry {
         wasted
     }
 
-    /// Takes all watchers that have fallen behind or are closed off the list of those in step.
+    /// Removes all watchers from the `in_step` list that have fallen behind or whose stream is closed.
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {
@@ -326,7 +359,8 @@ impl Registry {
         self.sweep_closed(usize::MAX);
     }
 
-    /// Nobody in step gets the events up to `revision` from the hub: they are read from history.
+    /// Advances to `revision` without publishing events. The watchers that were in step read the skipped revisions from
+    /// history.
     fn leave_behind(&mut self, revision: i64) {
         let missed = self.published + 1;
         self.published = revision;
@@ -339,7 +373,8 @@ impl Registry {
         }
     }
 
-    /// The store was replaced: all go on from history.
+    /// Handles a snapshot at `revision` that replaced the store. Watchers read the changes that they missed from
+    /// history.
     pub(super) fn reset(&mut self, revision: i64) {
         self.leave_behind(revision);
         self.end_waits();
@@ -348,7 +383,7 @@ impl Registry {
         }
     }
 
-    /// What was broken is whole: those that waited for it go on.
+    /// Resumes the watchers that waited for the repair of a broken record.
     pub(super) fn end_waits(&mut self) {
         for address in std::mem::take(&mut self.lists.stuck) {
             if let Some(Stage::Stuck(from)) = self.stage_of(address) {
@@ -357,7 +392,8 @@ impl Registry {
         }
     }
 
-    /// Sees to some of those that fell behind, of those whose streams are closed, and of stale queues; whether there may be more.
+    /// Does one batch of deferred cleanup: queues fallen watchers for history, unlists the watchers of closed streams,
+    /// and drops stale queues. Returns whether there may be more to do.
     pub(super) fn sweep(&mut self) -> bool {
         let mut left = BATCH;
         while left > 0
@@ -368,12 +404,14 @@ impl Registry {
                 self.line_up(address, from);
             }
         }
+
         left = self.sweep_closed(left);
         left = self.sweep_stale(left);
         left < BATCH
     }
 
-    /// Drops the queues of streams that take nothing, for about `left` watchers. Returns how many are left.
+    /// Drops the queues of streams that have stopped taking from them, and parks their watchers. `left` is the
+    /// remaining allowance of the batch, counted in watchers. Returns the unused allowance.
     fn sweep_stale(&mut self, mut left: usize) -> usize {
         if self.stale.is_empty() && self.budget.is_check_due() {
             self.budget.note_check();
@@ -392,17 +430,17 @@ impl Registry {
             for (watch_id, from) in stream.drop_events() {
                 left = left.saturating_sub(1);
                 let address = Address { stream: id, watch_id };
-                self.begin_again(address);
+                self.discard_queued(address);
                 self.park(address, from);
             }
         }
         left
     }
 
-    /// Unlists at most `left` watchers of closed streams. Returns how many are left.
+    /// Removes at most `left` watchers of closed streams from the lists. Returns the unused part of `left`.
     fn sweep_closed(&mut self, mut left: usize) -> usize {
         while left > 0
-            && let Some((stream, watchers)) = self.closed.last_mut()
+            && let Some(ClosedStream { stream, watchers }) = self.closed.last_mut()
         {
             left -= 1;
             match watchers.pop_first() {
@@ -416,12 +454,14 @@ impl Registry {
         left
     }
 
-    /// Looks for watchers of a stream that were told nothing for an interval, [`BATCH`] after `after`, and tells them how far they
-    /// are. Answers where to go on.
+    /// Queues a progress notification for each `progress_notify` watcher of a stream that is in step and was sent no
+    /// event during the last interval. One call checks [`BATCH`] watchers with ids above `after`. Returns the `after`
+    /// for the next call, or `None` when all are checked.
     pub(super) fn interval_passed(&mut self, stream_id: u64, after: Option<i64>) -> Option<i64> {
         let published = self.published;
         let stream = self.streams.get_mut(&stream_id)?;
         let from = after.map_or(i64::MIN, |after| after.saturating_add(1));
+
         let (mut quiet, mut last, mut seen) = (Vec::new(), None, 0);
         for (&watch_id, watcher) in stream.watchers.range_mut(from..).take(BATCH) {
             let was_active = std::mem::replace(&mut watcher.active, false) || watcher.queued > 0;
@@ -429,8 +469,10 @@ impl Registry {
             if watcher.spec.progress_notify && !was_active && has_everything {
                 quiet.push(watch_id);
             }
-            (last, seen) = (Some(watch_id), seen + 1);
+            last = Some(watch_id);
+            seen += 1;
         }
+
         if !quiet.is_empty() {
             stream.wake_once(&mut self.woken);
         }
@@ -438,14 +480,15 @@ impl Registry {
         last.filter(|last| seen == BATCH && *last < i64::MAX)
     }
 
-    /// Has those wait again for whom there is room.
+    /// Moves some of a stream's parked watchers to the near queue, if the stream has room for history again.
     pub(super) fn unpark(&mut self, stream_id: u64) {
         let unparked = self.streams.get(&stream_id).map_or_else(Vec::new, |stream| stream.unparked(UNPARKED));
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
-            if let Some(Stage::Parked(from, turn)) = self.stage_of(address) {
-                // Whoever gets much is not to wait for the pass each time.
-                self.set_stage(address, Stage::Near(from, turn));
+            if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
+                // The watcher enters the near queue directly. Otherwise a watcher that often fills the queue would have
+                // to wait for the pass each time.
+                self.set_stage(address, Stage::Near { from, turn });
                 self.call_keeper(stream_id);
             }
         }

@@ -1,4 +1,5 @@
-//! One client stream's side: what its watchers are to be sent.
+//! The handle through which the server drives one client stream. It creates and cancels watchers, takes items from the
+//! stream's queue, and encodes them into deliveries outside the hub's lock.
 
 use super::event::EventRecord;
 use super::interests::Address;
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// The watchers of one client stream. Dropping it ends them.
+/// The watchers of one client stream. Dropping the stream ends all of them.
 pub struct WatchStream {
     hub: WatchHub,
     id: u64,
@@ -26,25 +27,25 @@ impl Drop for WatchStream {
     }
 }
 
-/// What was taken for one watcher.
+/// The items that were taken from the queue for one watcher.
 #[derive(Default)]
 struct Taken {
     with_previous: bool,
     events: Vec<Arc<EventRecord>>,
-    /// How far it is when it has them.
+    /// The revision up to which the watcher has all events once `events` are sent.
     revision: i64,
-    /// It asked for it, and nothing else was sent for an interval.
+    /// The revision of a periodic progress notification (`progress_notify`), if one is due.
     progress: Option<i64>,
     end: Option<End>,
 }
 
-/// What one call takes under the lock.
+/// The items that one call takes from the queue under the hub's lock.
 #[derive(Default)]
 struct Taking {
     watchers: BTreeMap<i64, Taken>,
-    /// Everybody has everything up to here, and somebody asked.
+    /// The revision for the reply to a progress request. It is set only if all watchers have all events up to it.
     progress: Option<i64>,
-    /// Some wait for history, and there is no keeper who reads it.
+    /// Whether the stream must read history itself, because some of its watchers wait for it and there is no keeper.
     must_work: bool,
 }
 
@@ -53,40 +54,45 @@ impl WatchStream {
         Self { hub, id }
     }
 
-    /// Makes a watcher. Answers its id and the revision for the header of the `created` answer. Nothing of it comes out
-    /// of `next` before this returned.
+    /// Creates a watcher. Returns its id and the revision for the header of the `created` response. [`Self::next`]
+    /// returns nothing for the watcher before this call has returned.
     pub fn create(&self, spec: WatchSpec) -> Result<(i64, i64), WatchRefused> {
         self.hub.with(|registry| registry.create(self.id, spec))
     }
 
-    /// Ends a watcher; whether it was there. Nothing of it comes out of `next` afterwards.
+    /// Cancels a watcher and returns whether it existed. [`Self::next`] returns nothing for the watcher afterwards.
     pub fn cancel(&self, watch_id: i64) -> bool {
         self.hub.with(|registry| registry.cancel(self.id, watch_id))
     }
 
-    /// Asks for a [`Delivery::Progress`]. It is answered here if every watcher has everything, and to be sent before anything else
-    /// happens to the stream: then each question has its answer, and the answer is not for a watcher that comes after it. Else it
-    /// comes out of [`Self::next`] as soon as that is so.
+    /// Requests a [`Delivery::Progress`].
+    ///
+    /// If every watcher already has all its events, the reply is returned at once, and the caller must send it before
+    /// it does anything else with the stream. This way each request gets its own reply, and the reply does not cover a
+    /// watcher that is created later. Otherwise [`Self::next`] returns the reply as soon as all watchers have caught
+    /// up.
     #[must_use]
     pub fn request_progress(&self) -> Option<Delivery> {
         self.hub.with(|registry| {
             let revision = registry.published;
             let stream = registry.streams.get_mut(&self.id)?;
-            // As in etcd a stream without watchers gets no answer, also not when one is made right afterwards.
+
+            // As in etcd, a stream without watchers gets no reply, even if a watcher is created right afterwards.
             if stream.watchers.is_empty() {
                 return None;
             }
             if stream.is_settled() && !stream.is_ahead(revision) {
                 return Some(Delivery::Progress { revision });
             }
+
             stream.progress_asked = true;
             stream.wake_once(&mut registry.woken);
             None
         })
     }
 
-    /// The interval of `progress_notify` passed: watchers with nothing sent since the last call get a
-    /// [`Delivery::WatcherProgress`].
+    /// Notifies the stream that the progress interval has passed. Each `progress_notify` watcher that is in step and
+    /// was sent no event since the last call gets a [`Delivery::WatcherProgress`].
     pub fn interval_passed(&self) {
         let mut after = None;
         loop {
@@ -97,13 +103,17 @@ impl WatchStream {
         }
     }
 
-    /// What is to be sent, at most about `bytes_max`, but never a part of a revision's events; empty: wait for `wake`. Reads the
-    /// disk for previous values only, but also for history where nobody else does it ([`WatchHub::keep`]).
+    /// Returns the next deliveries, up to about `bytes_max` bytes, without splitting a revision. If the result is
+    /// empty, the caller should wait for the stream's `wake` callback.
+    ///
+    /// This call reads previous values from disk. It also reads history if the hub has no keeper ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
         self.next_apart(bytes_max, &|_| false).1
     }
 
-    /// As [`Self::next`], but leaves large events unread if their watcher `takes_parts`. They must be sent before the deliveries.
+    /// Works like [`Self::next`], but returns large events separately and not yet encoded. This applies to the watchers
+    /// for which `takes_parts` returns true, which are those that accept fragmented responses. The caller must send the
+    /// large events before the deliveries.
     pub fn next_apart(&self, bytes_max: usize, takes_parts: &dyn Fn(i64) -> bool) -> (Vec<LargeEvents>, Vec<Delivery>) {
         loop {
             let mut taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
@@ -123,6 +133,7 @@ impl WatchStream {
         }
     }
 
+    /// Encodes the taken items into deliveries.
     fn deliver(&self, taking: Taking) -> Vec<Delivery> {
         let mut deliveries = Vec::with_capacity(taking.watchers.len());
         let mut has_everything = true;
@@ -145,26 +156,30 @@ impl WatchStream {
                 End::Broken => Delivery::Broken { watch_id },
             }));
         }
+
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // It is answered when they have.
+            // A watcher's events could not be read, so the reply has to wait until all watchers have caught up.
             Some(_) => drop(self.request_progress()),
             None => {}
         }
         deliveries
     }
 
-    /// A watcher's events from `revision` on cannot be read: it waits if they may be repaired, and ends otherwise.
+    /// Handles a watcher whose events from `revision` on cannot be read. The watcher waits if the broken record may be
+    /// repaired, and ends otherwise.
     fn stop_at(&self, watch_id: i64, revision: i64, error: &DiskError) -> Option<Delivery> {
         let core = &self.hub.core;
         core.broken(error);
         if !core.awaits_repair() {
             return self.cancel(watch_id).then_some(Delivery::Broken { watch_id });
         }
+
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
-            registry.begin_again(address);
-            // Under the lock that ends the waits: a repair that is over by now is seen here.
+            registry.discard_queued(address);
+            // `corrupt` is read under the lock that `end_waits` also takes, so the watcher cannot wait for a repair
+            // that has already finished.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -175,20 +190,21 @@ impl WatchStream {
 }
 
 impl Registry {
-    /// Takes what waits for a stream, grouped by watcher, each in order.
+    /// Takes about `bytes_max` bytes of items from a stream's queue and groups them by watcher, keeping their order.
     fn take(&mut self, stream_id: u64, bytes_max: usize) -> Taking {
         let mut taking = Taking::default();
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
         stream.moved_at = self.budget.now();
+
         let mut ended = Vec::new();
         for queued in stream.take(bytes_max) {
             let Some(watcher) = stream.watchers.get(&queued.watch_id) else { continue };
             let taken = taking.watchers.entry(queued.watch_id).or_default();
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
-                Item::Event(event, _) => {
-                    // A watcher that has read all of its history is told the store's revision, as in etcd.
+                Item::Event { event, .. } => {
+                    // As in etcd, a watcher that has read all of its history gets the store's revision in the header.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -200,10 +216,13 @@ impl Registry {
                 }
             }
         }
+
         for watch_id in ended {
             self.cancel(stream_id, watch_id);
         }
         self.unpark(stream_id);
+
+        // Wake the stream again if it has more to do. Otherwise a pending progress request may get its reply.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
         let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
         taking.must_work = self.keeper.is_none() && waits_for_history;
@@ -211,8 +230,8 @@ impl Registry {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
-            // As in etcd a stream without watchers gets no answer, nor one with a watcher that waits for a later revision:
-            // its client would take the lower one for the place to go on from.
+            // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
+            // That watcher's client would take the lower revision of the reply as the point at which to resume.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }

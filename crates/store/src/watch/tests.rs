@@ -1,5 +1,6 @@
-//! Who is found for a key, against a list that is looked through; and how the cost of joining, of puts and of hanging up grows.
-//! Costs are counted in steps, see [`super::steps`]. Random cases print their seed.
+//! Tests that the lookup of a key's watchers agrees with a linear search, and that the costs of creating watchers,
+//! publishing and closing streams grow as expected. Costs are counted in steps (see [`super::steps`]). Random cases
+//! print their seed.
 
 use super::event::EventRecord;
 use super::interests::{Address, Interests};
@@ -21,7 +22,7 @@ use std::sync::Arc;
 
 const ROOMY: StreamLimits = StreamLimits { queue_bytes_max: 1 << 30, watchers_max: 1 << 20 };
 
-/// Bytes from few letters, the ends of the scale among them, so that ranges often touch.
+/// Returns a short key from an alphabet of four bytes, including 0x00 and 0xff, so that ranges often touch.
 fn some_bytes(random: &mut SeededRandom) -> Bytes {
     (0..random.below(4)).map(|_| [0x00, b'a', b'b', 0xff][random.below(4) as usize]).collect()
 }
@@ -49,7 +50,7 @@ fn a_key_finds_its_watchers_and_no_others() {
                 let (range, address) = model.swap_remove(random.below(model.len() as u64) as usize);
                 interests.remove(&range, address);
                 ranges.remove(&range, address);
-                // It is not there any more, and that does no harm.
+                // Removing a watcher a second time does nothing.
                 interests.remove(&range, address);
                 ranges.remove(&range, address);
             } else {
@@ -103,12 +104,12 @@ fn own_key(number: usize) -> KeyRange {
     KeyRange::new(format!("key{number:09}").into(), Bytes::new())
 }
 
-/// From one key to behind the next: no prefix has these keys.
+/// Returns a range from key `number` to just after the next key. It cannot be expressed as a prefix.
 fn no_prefix(number: usize) -> KeyRange {
     KeyRange::new(format!("key{number:09}").into(), format!("key{:09}x", number + 1).into())
 }
 
-/// Each within the next.
+/// Returns a range that lies within the range for `number + 1`.
 fn nested(number: usize) -> KeyRange {
     KeyRange::new(format!("a{:09}", 1_000_000 - number).into(), format!("z{number:09}").into())
 }
@@ -118,7 +119,8 @@ fn change(revision: i64, key: &str) -> EventRecord {
     EventRecord::new(revision, false, key_value.encode_to_vec().into(), 0)
 }
 
-/// Steps for so many watchers: to join, for a put that none of them wants, and to hang up.
+/// Returns three costs in steps: creating the watchers, publishing a put that matches none of them, and closing their
+/// streams.
 fn costs(watchers: usize, range: fn(usize) -> KeyRange, per_stream: usize) -> [u64; 3] {
     let mut registry = Registry::new(1);
     let streams: Vec<u64> = (0..watchers.div_ceil(per_stream)).map(|_| registry.open(ROOMY, Arc::new(|| {}))).collect();
@@ -152,7 +154,7 @@ fn costs_grow_no_faster_than_the_number_of_watchers() {
         for per_stream in [1, 100_000] {
             let [small, larger, largest] = [100, 1_000, 10_000].map(|watchers| costs(watchers, range, per_stream));
             for (before, after) in [(small, larger), (larger, largest)] {
-                // Ten times as many, each at a cost that grows with the logarithm.
+                // There are ten times as many watchers, and the cost of each grows logarithmically.
                 assert!(after[0] < 20 * before[0].max(1_000), "joining: {before:?} {after:?}");
                 assert!(after[1] < 100, "a put that concerns nobody: {before:?} {after:?}");
                 assert!(after[2] < 20 * before[2].max(1_000), "hanging up: {before:?} {after:?}");
@@ -169,7 +171,7 @@ fn a_put_costs_what_its_watchers_get() {
         for number in 0..watchers {
             registry.create(stream, watching(no_prefix(number), 0)).unwrap();
         }
-        // It lies in two ranges.
+        // This key lies in two of the ranges.
         let key = format!("key{:09}", watchers / 2);
         let (steps, ()) = steps_of(|| registry.publish(2, Some(&mut vec![change(2, &key)])));
         assert_eq!(registry.streams[&stream].waiting(), 2);
@@ -177,7 +179,7 @@ fn a_put_costs_what_its_watchers_get() {
     }
 }
 
-/// Whoever cancels many watchers for which much waits does not pass over all of it each time.
+/// Cancelling many watchers with queued events must not scan the whole queue once per watcher.
 #[test]
 fn cancelling_costs_what_was_queued_for_the_watcher() {
     let [small, large] = [100, 10_000].map(|watchers| {
@@ -196,7 +198,7 @@ fn cancelling_costs_what_was_queued_for_the_watcher() {
     assert!(large < 200 * small, "{small} steps, and {large} for a hundred times as many");
 }
 
-/// A snapshot may end where the store did: then there is no history to wait for.
+/// A snapshot may be at the store's current revision. Watchers then have no history to wait for.
 #[test]
 fn a_snapshot_without_news_leaves_watchers_in_step() {
     let mut registry = Registry::new(7);
@@ -224,7 +226,7 @@ fn store_with(puts: usize) -> Store {
     store
 }
 
-/// Etcd does so, too. Each of them alone would read the whole log.
+/// etcd shares the scan, too. Without sharing, each of these watchers would read the whole log.
 #[test]
 fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
     const RECORDS: usize = 20_000;
@@ -259,7 +261,7 @@ fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
     }
 }
 
-/// A key with many versions is read piece by piece, and each piece looks at its own only.
+/// The history of a key with many versions is read in pieces, and each piece visits only its own versions.
 #[test]
 fn the_history_of_one_key_costs_what_is_read_of_it() {
     const VERSIONS: usize = 20_000;
