@@ -1,6 +1,9 @@
-//! The one door from the network to the replicated store: what every service of the client port calls.
+//! The interface through which all services of the client port reach the replicated store.
 //!
-//! Knows nothing of gRPC or HTTP; the tables of waiting callers are `waiting`'s.
+//! A [`Backend`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It registers
+//! each caller in the tables of `waiting`, posts the request to the node's mailbox, and waits for the result. Commands
+//! and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of gRPC or
+//! HTTP.
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
@@ -32,37 +35,40 @@ use std::time::Duration;
 use std::time::Instant;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// How long a call waits, beside two election timeouts, ms.
+/// Fixed part of a call's timeout, in ms. Two election timeouts are added to it.
 const CALL_MS: u64 = 5_000;
-/// How long a command or read waits for a leader at the least, ms.
+/// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// How much sooner than its call it is refused then, ms, so that the caller hears the reason.
+/// The wait for a leader ends this many ms before the call's timeout, so that the client gets the error "no leader"
+/// instead of a timeout.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
-/// Between two looks for late callers, ms, at the least.
+/// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// Renewals in the background go to the node at this interval, or as soon as there are so many.
+/// Interval at which background lease renewals are sent to the node.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
+/// A batch of this many lease requests is sent without waiting for the interval.
 const RENEWAL_BATCH: usize = 64;
-/// A write that succeeded proves for so long that writes work.
+/// How long a successful write probe counts as proof that writes work.
 const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How soon, and how often at the least, a caller looks whether a compaction is done.
-const COMPACTED_LOOK_MIN: Duration = Duration::from_millis(1);
-/// See [`COMPACTED_LOOK_MIN`].
-const COMPACTED_LOOK_MAX: Duration = Duration::from_millis(50);
+/// First pause of a caller that polls for the end of a compaction. The pause doubles after each poll.
+const COMPACTION_POLL_MIN: Duration = Duration::from_millis(1);
+/// Longest pause of a caller that polls for the end of a compaction.
+const COMPACTION_POLL_MAX: Duration = Duration::from_millis(50);
 
-/// How long a call waits, ms: as long as etcd's, with room for two elections.
+/// Returns the timeout of a call, in ms. It equals etcd's and leaves time for two elections.
 fn call_ms(election_timeout_ms: u64) -> u64 {
     CALL_MS + 2 * election_timeout_ms
 }
 
-/// How long a command or read waits for a leader, ms: through the elections that its call has room for.
+/// Returns how long a command or read waits for a leader, in ms. The wait covers the elections that fit into the call's
+/// timeout.
 pub fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
 }
 
-/// How much depends on a command.
+/// Returns the priority of a command under load. Writes of keys are ordinary, and all other commands are vital.
 fn need(operation: &Operation) -> Need {
     match operation {
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => Need::Ordinary,
@@ -70,7 +76,7 @@ fn need(operation: &Operation) -> Need {
     }
 }
 
-/// Who this member is.
+/// The ids and the name of this member.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// etcd's cluster id.
@@ -81,18 +87,18 @@ pub struct Identity {
     pub name: String,
 }
 
-/// Bounds on what one client may ask.
+/// Limits and thresholds for client requests, mostly from flags.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// `--max-request-bytes`.
     pub request_bytes_max: usize,
     /// `--max-txn-ops`.
     pub txn_operations_max: usize,
-    /// The smallest TTL that a lease gets, seconds: 1.5 election timeouts, rounded up.
+    /// Minimum TTL of a lease, in seconds: 1.5 election timeouts, rounded up.
     pub lease_ttl_s_min: i64,
-    /// `--quota-backend-bytes`, resolved.
+    /// The effective quota, derived from `--quota-backend-bytes`.
     pub quota: quorate_store::quota::Quota,
-    /// `--quorate-sticky-nospace`: the alarm for want of space stays until somebody disarms it.
+    /// `--quorate-sticky-nospace`: the NOSPACE alarm stays until an operator disarms it.
     pub sticky_nospace: bool,
     /// `--watch-progress-notify-interval`.
     pub progress_interval: Duration,
@@ -102,7 +108,7 @@ pub struct Limits {
     pub slow_apply: Duration,
 }
 
-/// Shared by all connections.
+/// A handle to the running member. All client connections share it, and clones are cheap.
 #[derive(Clone)]
 pub struct Backend {
     inner: Arc<Inner>,
@@ -111,17 +117,18 @@ pub struct Backend {
 struct Inner {
     parts: BackendParts,
     gathered: PerThread<Gathered>,
-    /// When the last probe of [`Backend::write_barrier`] succeeded. Held while one is under way.
+    /// When the last probe of [`Backend::write_barrier`] succeeded. The lock is held while a probe runs.
     write_probed: tokio::sync::Mutex<Option<Instant>>,
     call_ms: u64,
 }
 
-/// Commands of calls that were polled in the same round of one of the clients' threads, on their way to the mailbox.
+/// Requests that one client thread has collected and not yet posted to the node's mailbox.
 #[derive(Default)]
 struct Gathered {
+    /// Commands of the calls that were polled in the same round of the thread's scheduler.
     commands: Mutex<Vec<Command>>,
     wake: Notify,
-    /// The same for requests about leases.
+    /// Lease renewals and TTL queries.
     leases: Mutex<LeaseBatch>,
     wake_leases: Notify,
 }
@@ -129,26 +136,27 @@ struct Gathered {
 #[derive(Default)]
 struct LeaseBatch {
     requests: Vec<LeaseRequest>,
-    /// It goes without waiting for more.
+    /// Whether the batch is sent at once, without waiting for more requests.
     is_urgent: bool,
 }
 
-/// Whether a program waits for the reply to a request about a lease.
+/// Whether the client application is blocked on the reply to a lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// It probably does.
+    /// The application probably waits for the reply.
     Awaited,
-    /// It renews in the background, long before the lease would end.
+    /// The application renews in the background, long before the lease would expire.
     Background,
 }
 
-/// A command whose outcome is awaited. Dropped without one, it is given up: its caller is gone, or its time is over.
+/// A command whose caller waits for the outcome. If this guard is dropped before the outcome arrives, the caller has
+/// disconnected or timed out, and the command is abandoned.
 struct Awaited<'a> {
     backend: &'a BackendParts,
     id: u64,
     answer: oneshot::Receiver<Result<Reply, CallError>>,
     is_answered: bool,
-    /// What follows it on its way.
+    /// Traces the command's stages, if its call is sampled.
     followed: Option<Box<FollowedCommand>>,
 }
 
@@ -162,13 +170,13 @@ impl Drop for Awaited<'_> {
     }
 }
 
-/// What a backend is made of.
+/// The components from which a [`Backend`] is built.
 pub struct BackendParts {
     pub reader: StoreReader,
     pub identity: Identity,
     pub limits: Limits,
     pub mailbox: Arc<Mailbox>,
-    /// The way to the store's owner.
+    /// The task queue of the apply thread, which owns the store.
     pub apply: Sender<ApplyTask>,
     pub waiting: Arc<Waiting>,
     pub status: StatusBoard,
@@ -176,7 +184,7 @@ pub struct BackendParts {
     pub cluster_clock: Arc<ClusterClock>,
     pub election_timeout_ms: u64,
     pub metrics: Arc<Metrics>,
-    /// How many threads call.
+    /// Number of client threads that use the backend.
     pub client_threads: usize,
 }
 
@@ -187,9 +195,11 @@ impl Backend {
         Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
-    /// Runs for ever on each of the clients' threads: carries gathered commands to the node, once per round. The task becomes
-    /// runnable with the round's first command and runs behind everything that was runnable before it, so that a burst
-    /// of calls costs one lock and one wake-up.
+    /// Posts the commands that this client thread has collected to the node, once per scheduler round. Runs forever on
+    /// each client thread.
+    ///
+    /// The first command of a round wakes this task, which then runs after all tasks that were already runnable. So a
+    /// burst of calls locks the mailbox and wakes the node only once.
     pub async fn run_gathering(self) {
         let mut commands = Vec::new();
         loop {
@@ -200,8 +210,10 @@ impl Backend {
         }
     }
 
-    /// The same for requests about leases. Each batch costs a round of messages between the members, so renewals for which no
-    /// program waits are collected for a moment after the batch before.
+    /// Posts the lease requests that this client thread has collected to the node. Runs forever on each client thread.
+    ///
+    /// Each batch costs a round of messages between the members. So background renewals are held back until a short
+    /// interval has passed since the previous batch.
     pub async fn run_lease_gathering(self) {
         let gathered = self.inner.gathered.own();
         let mut next_batch = tokio::time::Instant::now();
@@ -219,13 +231,15 @@ impl Backend {
         }
     }
 
-    /// Runs for ever on each of the clients' threads: tells its callers what was answered.
+    /// Delivers results to the callers on this client thread. Runs forever on each client thread.
     pub async fn run_delivery(self) {
         self.inner.parts.waiting.run_delivery().await;
     }
 
-    /// Runs for ever: tells callers whose time is up. All wait equally long, so nobody who comes meanwhile is late before the
-    /// next look.
+    /// Fails callers whose deadline has passed. Runs forever.
+    ///
+    /// All calls have the same timeout, so a caller that arrives while this task sleeps cannot expire before the next
+    /// scan.
     pub async fn run_expiry(self) {
         loop {
             let now_ms = self.inner.parts.clock.now_ms();
@@ -235,51 +249,59 @@ impl Backend {
         }
     }
 
-    /// The clocks that the members share.
+    /// Returns the clocks that the members share.
     pub fn cluster_clock(&self) -> &ClusterClock {
         &self.inner.parts.cluster_clock
     }
 
-    /// The clock of the node's inputs.
+    /// Returns the time on the monotonic clock that the node uses, in ms.
     pub(crate) fn now_ms(&self) -> u64 {
         self.inner.parts.clock.now_ms()
     }
 
-    /// The store, for reading.
+    /// Returns read access to the store.
     pub fn reader(&self) -> &StoreReader {
         &self.inner.parts.reader
     }
-    /// Who this member is.
+
+    /// Returns the ids and the name of this member.
     pub fn identity(&self) -> &Identity {
         &self.inner.parts.identity
     }
-    /// The bounds.
+
+    /// Returns the limits for client requests.
     pub fn limits(&self) -> &Limits {
         &self.inner.parts.limits
     }
-    /// The node's newest status.
+
+    /// Returns the node's latest status.
     pub fn status(&self) -> NodeStatus {
         self.inner.parts.status.read()
     }
-    /// Whether this member is the leader, by the node's newest status.
+
+    /// Returns whether this member is the leader, according to the node's latest status.
     pub fn is_leader(&self) -> bool {
         self.status().leader == self.identity().member_id
     }
-    /// The highest index known to be committed. The node tells its own at the end of a turn; what was applied before that
-    /// was committed, too.
+
+    /// Returns the highest log index that is known to be committed. The node publishes its commit index only at the end
+    /// of a turn, so the applied index can be ahead of it, and applied entries are committed, too.
     pub fn commit_index(&self) -> u64 {
         self.reader().applied_index().max(self.status().commit)
     }
-    /// Tells every change of [`Self::status`].
+
+    /// Subscribes to changes of [`Self::status`]. Growth of the log alone causes no notification.
     pub fn subscribe_status(&self) -> watch::Receiver<NodeStatus> {
         self.inner.parts.status.subscribe()
     }
-    /// Commands of this member that wait for their outcome.
+
+    /// Returns the number of this member's commands that wait for their outcome.
     pub fn proposals_pending(&self) -> u64 {
         self.inner.parts.waiting.commands() as u64
     }
-    /// Replicates a command of this member's own and answers when this member applied it. `caller` is whom it is judged by: nobody
-    /// for what members do among themselves.
+
+    /// Replicates a command that the member itself issues, and returns the outcome when this member has applied it. The
+    /// command is authorized as `caller`, which is `None` for internal commands of the cluster.
     pub fn propose(
         &self,
         caller: Option<Caller>,
@@ -287,18 +309,20 @@ impl Backend {
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + '_ {
         self.propose_noted(NO_CONNECTION, None, Command { id: 0, operation: Some(operation), caller, allowance: None })
     }
-    /// As [`Self::propose`], on behalf of a client's connection. The command's id is in `noted` at once, if that is given, for [`Self::stages`].
+
+    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, the command's id is stored
+    /// there at once, for a later call of [`Self::stages`].
     pub fn propose_noted<'a>(
         &'a self,
         connection: u32,
         noted: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
-        // At once, so that the future does not hold the command.
-        let mut handed_on = self.hand_on(connection, noted, command);
+        // Submit the command outside the future, so that the future does not hold the command.
+        let mut submitted = self.submit(connection, noted, command);
         async move {
-            // In place, since moving it would make the future larger.
-            let outcome = match &mut handed_on {
+            // Match by reference, because moving the value would make the future larger.
+            let outcome = match &mut submitted {
                 Ok(awaited) => {
                     let outcome = (&mut awaited.answer).await.unwrap_or(Err(CallError::TimedOut));
                     awaited.is_answered = !matches!(outcome, Err(CallError::TimedOut));
@@ -307,16 +331,18 @@ impl Backend {
                 }
                 Err(error) => Err(error.clone()),
             };
-            // A command without an answer is counted when it is given up.
+
+            // Only refusals are counted here. `Awaited::drop` counts the commands that got no outcome.
             if matches!(outcome, Err(CallError::Refused(_))) {
                 self.inner.parts.metrics.counts.proposals_failed.increment();
             }
             outcome
         }
     }
-    /// Puts a command on its way; answers where its outcome will come. A function of its own, so that a call's future
-    /// does not hold what it needs.
-    fn hand_on(
+
+    /// Registers the caller and queues its command for the node. Returns the guard through which the outcome arrives.
+    /// This is a separate function so that its local variables are not part of the call's future.
+    fn submit(
         &self,
         connection: u32,
         noted: Option<&AtomicU64>,
@@ -329,7 +355,7 @@ impl Backend {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // An older member would ignore the allowance, and apply what the others refuse.
+        // An older member would ignore the allowance, and apply a command that the other members refuse.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
         }
@@ -341,6 +367,8 @@ impl Backend {
             noted.store(id, Ordering::Relaxed);
         }
         let followed = parts.waiting.followed().follow(id);
+
+        // Only the first command of a batch has to wake the task that posts the batch.
         let gathered = self.inner.gathered.own();
         let is_first = {
             let mut commands = gathered.commands.lock();
@@ -352,21 +380,25 @@ impl Backend {
         }
         Ok(Awaited { backend: parts, id, answer, is_answered: false, followed })
     }
-    /// Where the time of a command went whose call began at `started`.
+
+    /// Returns how long the command `id` spent in each stage. `started` is the start of its call.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
         self.inner.parts.waiting.timeline().stages(id, started)
     }
-    /// Returns when a read of [`Self::reader`] is linearizable.
+
+    /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
     pub async fn read_barrier(&self) -> Result<(), CallError> {
         let parts = &self.inner.parts;
         if parts.status.is_newest() {
             return Ok(());
         }
+
         let _stage = spans::stage(spans::READ_BARRIER);
         let confirmed = match self.ask_to_read() {
             Ok(answer) => answer.await.unwrap_or(Err(CallError::TimedOut)),
             Err(error) => Err(error),
         };
+
         if let Err(error) = &confirmed {
             parts.metrics.counts.read_indexes_failed.increment();
             if *error == CallError::TimedOut {
@@ -379,6 +411,8 @@ impl Backend {
         }
         confirmed
     }
+
+    /// Registers a read, and asks the node for a read index unless the read joins a group that has already asked.
     fn ask_to_read(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
         let parts = &self.inner.parts;
         let (ticket, answer) = parts.waiting.enter_read(self.deadline_ms())?;
@@ -388,7 +422,8 @@ impl Backend {
         Ok(answer)
     }
 
-    /// Returns when a write through this member has succeeded within the last second. Callers share one probe, which changes nothing.
+    /// Waits until a write through this member has succeeded within the last second. Concurrent callers share one
+    /// probe, which changes no data.
     pub async fn write_barrier(&self) -> Result<(), CallError> {
         let probing = async {
             let mut probed = self.inner.write_probed.lock().await;
@@ -401,77 +436,89 @@ impl Backend {
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Sends a command through the log that changes nothing. This member's earlier commands are applied before it, or never.
+    /// Replicates a command that changes nothing. Earlier commands of this member are applied before it or never.
     pub async fn probe_log(&self) -> Result<(), CallError> {
-        // It lists the alarms, as etcd's health checks do, and every release knows it.
+        // The command lists the alarms, as etcd's health checks do. Every release understands it.
         self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)
     }
 
-    /// The time that a lease has left, ms, as the leader knows it; `None`: no such lease.
+    /// Asks the leader for the remaining time of a lease, in ms. Returns `None` if the lease does not exist.
     pub async fn lease_remaining(&self, id: i64) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, false, Urgency::Awaited).await
     }
 
-    /// Renews a lease without the log, which needs [`FeatureLevel::V0_3`]. Returns its TTL, ms; `None`: no such lease.
+    /// Renews a lease without a log entry, which requires [`FeatureLevel::V0_3`]. Returns the lease's TTL in ms, or
+    /// `None` if the lease does not exist.
     pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, true, urgency).await
     }
 
     async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
         let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
+
+        // Wake the task that posts the batch when the batch gets its first request, or becomes urgent.
         let gathered = self.inner.gathered.own();
-        let is_news = {
+        let needs_wake = {
             let mut batch = gathered.leases.lock();
             batch.requests.push(LeaseRequest { ticket, id, renews });
             let was_urgent = batch.is_urgent;
             batch.is_urgent |= urgency == Urgency::Awaited || batch.requests.len() >= RENEWAL_BATCH;
             batch.requests.len() == 1 || batch.is_urgent != was_urgent
         };
-        if is_news {
+        if needs_wake {
             gathered.wake_leases.notify_one();
         }
+
         answer.await.unwrap_or(Err(CallError::TimedOut))
     }
-    /// The store as it is, to be read while it goes on.
+
+    /// Returns a point-in-time view of the store, which can be read while more entries are applied.
     pub async fn moment(&self) -> Result<Moment, CallError> {
         self.ask_store(StoreWork::Moment).await
     }
-    /// Gives back the space of everything that is dead here; returns when that is done.
+
+    /// Reclaims the disk space of all dead records on this member, and returns when that is done.
     pub async fn defragment(&self) -> Result<(), CallError> {
         self.ask_store(StoreWork::Defragment).await
     }
-    /// Hands work to the apply thread, behind the entries that wait there, and returns its answer.
+
+    /// Queues work for the apply thread, after the entries that already wait there, and returns its result.
     async fn ask_store<T>(&self, work: fn(oneshot::Sender<T>) -> StoreWork) -> Result<T, CallError> {
         let (answer, answered) = oneshot::channel();
         let busy = |_| CallError::Refused(Refusal::TooManyRequests);
         self.inner.parts.apply.try_send(ApplyTask::InTurn(work(answer))).map_err(busy)?;
         answered.await.map_err(|_| CallError::TimedOut)
     }
-    /// Returns when everything that a compaction made unreachable is forgotten here (`physical`).
+
+    /// Waits until this member has removed all versions that the compaction at `revision` made unreachable. This
+    /// implements the `physical` option of a compaction request.
     pub async fn wait_compacted(&self, revision: i64) -> Result<(), CallError> {
         let deadline_ms = self.deadline_ms();
-        let mut pause = COMPACTED_LOOK_MIN;
+        let mut pause = COMPACTION_POLL_MIN;
         while self.reader().compacted_revision() < revision {
-            // A large compaction takes longer than other calls may. Only a damaged store may never finish it.
+            // A large compaction may take longer than the call timeout. So the deadline applies only to a damaged
+            // store, which may never finish.
             let is_damaged = self.reader().is_quarantined() || self.reader().corrupt_reason().is_some();
             if is_damaged && self.inner.parts.clock.now_ms() >= deadline_ms {
                 return Err(CallError::TimedOut);
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(COMPACTED_LOOK_MAX);
+            pause = (pause * 2).min(COMPACTION_POLL_MAX);
         }
         Ok(())
     }
-    /// Asks the leader (this member) to hand over to `to`.
+
+    /// Asks this member, which must be the leader, to transfer leadership to the member `to`.
     pub fn transfer_leader(&self, to: u64) {
         self.inner.parts.mailbox.post(Input::TransferLeader { to });
     }
-    /// A new positive lease id.
+
+    /// Returns a random positive lease id.
     pub fn new_lease_id(&self) -> i64 {
         rand::rng().random_range(1..=i64::MAX)
     }
 
-    /// How long a call may wait for the cluster: five seconds and two election timeouts, as in etcd.
+    /// Returns how long a call may wait for the cluster: five seconds plus two election timeouts, as in etcd.
     pub fn call_timeout(&self) -> Duration {
         Duration::from_millis(self.inner.call_ms)
     }

@@ -1,22 +1,22 @@
-//! One beat for tasks that look at something a few times a second: those with the same interval, or a multiple of it, wake
-//! together, so that a member with nothing to do is woken once for all of them.
+//! Aligned timers for periodic tasks. Tasks whose intervals are equal, or multiples of each other, wake at the same
+//! instant. So an idle member wakes up once for all of them.
 
 use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// What all beats are counted from.
+/// The instant from which all intervals are counted.
 static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Waits for the next whole `interval` of this process's time.
+/// Sleeps until the next multiple of `interval`, counted from an origin that the whole process shares.
 pub async fn next(interval: Duration) {
     sleep_until(*BEGUN + beat_after(BEGUN.elapsed(), interval)).await;
 }
 
-/// The first multiple of `interval` behind `passed`.
+/// Returns the first multiple of `interval` that is greater than `passed`.
 fn beat_after(passed: Duration, interval: Duration) -> Duration {
     let beats = passed.as_nanos() / interval.as_nanos() + 1;
-    // Some five hundred years fit.
+    // A `u64` of nanoseconds holds more than 500 years.
     Duration::from_nanos(u64::try_from(beats * interval.as_nanos()).unwrap_or(u64::MAX))
 }
 
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looks_of_different_tasks_meet() {
+    fn different_tasks_wake_together() {
         let after = |passed_ms, interval_ms| {
             beat_after(Duration::from_millis(passed_ms), Duration::from_millis(interval_ms)).as_millis()
         };

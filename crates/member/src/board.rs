@@ -1,4 +1,5 @@
-//! What all threads of a member can read at any time: its clock and the node's newest status. Also the reasons why a call fails.
+//! State that every thread of a member can read at any time: the clock and the node's latest status. This module also
+//! defines the errors with which a call can fail.
 
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
@@ -11,24 +12,24 @@ use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::watch;
 
-/// Why a call has no answer. Each maps to one gRPC status and etcd's text.
+/// The reason why a call failed. Each variant maps to a gRPC status with etcd's text.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
-    /// The store's own outcome.
+    /// The store rejected the request.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The node can't serve it; nothing was done.
+    /// The node cannot serve the request. Nothing was changed.
     #[error("refused: {0:?}")]
     Refused(Refusal),
-    /// No answer in time; the command may still take effect.
+    /// The call timed out. Its command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
-    /// Some member would not understand the command; nothing was done.
+    /// At least one member would not understand the command. Nothing was changed.
     #[error("quorate: {}{obstacles}", needed.requirement())]
     LevelTooLow {
         /// The feature level that the command needs.
         needed: FeatureLevel,
-        /// The members that keep the level low, each after a semicolon; may be empty.
+        /// Text that names the members that keep the feature level low, each preceded by a semicolon. May be empty.
         obstacles: Box<str>,
     },
 }
@@ -49,7 +50,7 @@ impl From<CallError> for Status {
     }
 }
 
-/// Milliseconds since the process began, never going back.
+/// A monotonic clock that counts milliseconds since the process started.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     begin: Instant,
@@ -65,14 +66,15 @@ impl Clock {
     }
 }
 
-/// The node's newest status, which every thread can read. Subscribers are woken when the node sees
-/// the cluster change (another leader, say), not when only the log grows.
+/// The node's latest status, readable by every thread. Subscribers are woken when the node's view of the cluster
+/// changes, for example by a new leader. They are not woken when only the log grows.
 #[derive(Clone)]
 pub struct StatusBoard {
     view: watch::Sender<NodeStatus>,
     figures: Arc<Figures>,
 }
 
+/// Status fields that are read or written so often that they are kept in atomics.
 struct Figures {
     is_newest: AtomicBool,
     commit: AtomicU64,
@@ -89,14 +91,14 @@ impl StatusBoard {
         Self { view: watch::Sender::new(status), figures: Arc::new(figures) }
     }
 
-    /// The node's view of the cluster changed.
+    /// Publishes a new view of the cluster and wakes the subscribers.
     pub fn publish(&self, status: NodeStatus) {
         self.figures.is_newest.store(status.is_newest, Ordering::Release);
         self.publish_log(&status);
         self.view.send_replace(status);
     }
 
-    /// The log grew.
+    /// Updates the commit index and the last log index without waking the subscribers.
     pub fn publish_log(&self, status: &NodeStatus) {
         self.figures.commit.store(status.commit, Ordering::Relaxed);
         self.figures.last_index.store(status.last_index, Ordering::Relaxed);
@@ -110,7 +112,7 @@ impl StatusBoard {
         }
     }
 
-    /// Whether the store of this member can be read as it is.
+    /// Returns whether the local store is known to be up to date, so that a linearizable read needs no read index.
     pub fn is_newest(&self) -> bool {
         self.figures.is_newest.load(Ordering::Acquire)
     }

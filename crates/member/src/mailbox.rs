@@ -1,8 +1,11 @@
-//! The node thread's letter box: everything that waits for its next turn.
+//! The node thread's inbox, which collects all input for the node's next turn.
 //!
-//! Posting is one short lock, and wakes the thread only when it sleeps; a turn takes everything at once. Bounds: local
-//! commands and reads are bounded by the waiting table (`backend`); what peers say by [`PEER_BYTES_MAX`], beyond which
-//! their connections are not read; everything else are answers to the node's own effects.
+//! Posting takes one short lock, and wakes the node thread only if it sleeps. Each turn takes the whole content at
+//! once.
+//!
+//! The mailbox has no overall limit, because each source is bounded. The tables in `waiting` bound local commands and
+//! reads. Messages from peers are bounded by [`PEER_BYTES_MAX`], above which their connections are not read. All other
+//! inputs are responses to the node's own effects.
 
 use parking_lot::Mutex;
 use quorate_node::api::Input;
@@ -10,27 +13,27 @@ use quorate_proto::quoratepb::{Command, PeerMessage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Bytes of messages from peers that wait for the node, at the most.
+/// Maximum total size of the peer messages that wait for the node, in bytes.
 pub const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// Room that a turn's vectors keep for the next one, elements.
+/// Maximum capacity, in elements, that each vector of a turn keeps for the next turn.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
-/// What one turn of the node works on.
+/// The input for one turn of the node, that is, one iteration of its event loop.
 #[derive(Default)]
 pub struct Turn {
-    /// In the order of arrival.
+    /// All inputs except commands, in order of arrival.
     pub inputs: Vec<Input>,
     /// Callers' commands, in the order of arrival.
     pub commands: Vec<Command>,
-    /// Ids of such, of this turn or earlier ones, that nobody waits for any more.
+    /// Ids of commands, from this turn or an earlier one, whose callers have stopped waiting.
     pub given_up: Vec<u64>,
-    /// Whether the thread is to end.
+    /// Whether the node thread must exit after this turn.
     pub is_stopped: bool,
 }
 
 impl Turn {
-    /// Makes it fit for the next turn.
+    /// Empties the vectors for reuse in the next turn, and frees excess capacity.
     pub fn clear(&mut self) {
         self.inputs.clear();
         self.commands.clear();
@@ -52,7 +55,7 @@ struct State {
     awaits_applied: bool,
 }
 
-/// Shared by everybody who has something for the node.
+/// The node's inbox. Any thread may post to it, and only the node thread takes from it.
 #[derive(Default)]
 pub struct Mailbox {
     state: Mutex<State>,
@@ -60,13 +63,13 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// Something happened.
+    /// Posts an input, and wakes the node thread if it sleeps.
     pub fn post(&self, input: Input) {
         self.with(|state| state.inputs.push(input));
     }
 
-    /// What the store has applied: wakes the node only when something waits for it ([`Self::set_awaits_applied`]); else it
-    /// is taken with whatever comes next.
+    /// Posts an input that reports the store's progress. It wakes the node only if the node waits for such progress
+    /// ([`Self::set_awaits_applied`]). Otherwise the node takes the input with its next turn.
     pub fn post_quietly(&self, input: Input) {
         let mut state = self.state.lock();
         state.inputs.push(input);
@@ -77,30 +80,32 @@ impl Mailbox {
         }
     }
 
-    /// Whether reads wait for the store to apply more, or commands for it to catch up. Told by the node's thread before
-    /// it sleeps; it never sleeps while anything is in the box, so nothing that came meanwhile is missed.
+    /// Records whether reads or commands in the node wait for the store to apply more entries. The node thread calls
+    /// this before it sleeps. It never sleeps while the mailbox holds an input, so it misses no progress that was
+    /// posted before this call.
     pub fn set_awaits_applied(&self, awaits: bool) {
         self.state.lock().awaits_applied = awaits;
     }
 
-    /// A caller wants these replicated.
+    /// Posts commands to be replicated.
     pub fn propose(&self, commands: impl IntoIterator<Item = Command>) {
         self.with(|state| state.commands.extend(commands));
     }
 
-    /// The caller of a command is gone. That wakes nobody: it matters only while commands wait for a leader.
+    /// Records that the caller of a command has stopped waiting. This does not wake the node, because it matters only
+    /// while commands wait for a leader.
     pub fn give_up(&self, id: u64) {
         self.state.lock().given_up.push(id);
     }
 
-    /// Whether a peer's message of `bytes` may be posted; if not, ask again later, and let the connection slow the sender
-    /// down. A message of any length may be when nothing waits.
+    /// Returns whether a peer message of `bytes` may be posted. If not, the reader must pause and try again, which puts
+    /// back-pressure on the sender. If no peer message waits, a message of any size is accepted.
     pub fn has_room_for_peer(&self, bytes: usize) -> bool {
         let state = self.state.lock();
         state.peer_bytes == 0 || state.peer_bytes + bytes <= PEER_BYTES_MAX
     }
 
-    /// A peer's message of `bytes`, for which there is room.
+    /// Posts a peer message of `bytes`. The caller must have checked [`Self::has_room_for_peer`].
     pub fn post_peer(&self, from: u64, message: PeerMessage, bytes: usize) {
         self.with(|state| {
             state.peer_bytes += bytes;
@@ -108,14 +113,15 @@ impl Mailbox {
         });
     }
 
-    /// Ends the node thread after what was posted before.
+    /// Makes the node thread exit after it has handled all earlier input.
     pub fn stop(&self) {
         self.with(|state| state.is_stopped = true);
     }
 
-    /// Waits until something is there or `deadline`, and takes all of it. `turn` must be clear. One taker at a time.
+    /// Waits until there is input or `deadline` passes, and moves all input into `turn`, which must be empty. Only one
+    /// task may call this at a time.
     pub async fn take(&self, deadline: Instant, turn: &mut Turn) {
-        debug_assert!(turn.inputs.is_empty() && turn.commands.is_empty());
+        debug_assert!(turn.inputs.is_empty() && turn.commands.is_empty(), "the previous turn was not cleared");
         if self.take_now(turn, true) {
             return;
         }
@@ -124,17 +130,18 @@ impl Mailbox {
                 return;
             }
         }
+
         self.take_now(turn, false);
     }
 
-    /// Takes what is there; answers whether that was anything. If not, whoever posts next wakes the taker that
-    /// `falls_asleep`.
+    /// Moves all input into `turn` without waiting, and returns whether the node has work. If it has none and
+    /// `falls_asleep` is set, the node thread is marked as asleep, so that the next post wakes it.
     fn take_now(&self, turn: &mut Turn, falls_asleep: bool) -> bool {
         let mut state = self.state.lock();
         let found = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
         std::mem::swap(&mut state.inputs, &mut turn.inputs);
         std::mem::swap(&mut state.commands, &mut turn.commands);
-        // They end no wait, so some may be there from the look before.
+        // Append instead of swapping. These ids do not end the wait, so `turn` may hold some from the previous call.
         turn.given_up.append(&mut state.given_up);
         state.peer_bytes = 0;
         turn.is_stopped = state.is_stopped;
@@ -142,6 +149,7 @@ impl Mailbox {
         found
     }
 
+    /// Changes the state under the lock, and wakes the node thread if it sleeps.
     fn with(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
@@ -172,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_comes_with_the_next_turn_and_wakes_nobody() {
+    fn abandoned_commands_come_with_the_next_turn_without_a_wake_up() {
         let mailbox = Mailbox::default();
         let mut turn = Turn::default();
         mailbox.give_up(1);

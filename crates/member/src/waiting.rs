@@ -1,11 +1,13 @@
-//! Callers that wait: for a command's outcome, for a read's turn, for the time of a lease.
+//! Tables of the callers that wait for the outcome of a command, for a read index, or for a reply about a lease. This
+//! module also assigns the ids of local commands.
 //!
-//! Owns the ids of local commands. The invariant: every entry leaves the table by its answer, a refusal, its deadline or
-//! the end of the process, and each table has a bound, beyond which callers are refused at once.
+//! No entry stays forever. It leaves its table when it is answered, refused or abandoned, when its deadline passes, or
+//! when the member stops. Each table is bounded, and a full table refuses new callers at once.
 //!
-//! Answers are handed over by [`Waiting::run_delivery`] on each caller's own thread, many at a time. A caller that another
-//! thread woke would cost that thread a system call, and would run, and its connection write, before the next one is
-//! looked at: one write for each answer instead of one for all answers of a connection.
+//! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. Waking each caller
+//! directly from another thread would cost that thread a system call. The caller would also run, and its connection
+//! would write, before the next caller is woken. That would mean one write per reply instead of one write for all
+//! replies of a connection.
 
 use crate::board::CallError;
 use crate::spans::FollowedCommands;
@@ -21,18 +23,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, oneshot};
 
-/// Commands that wait at one member at the most.
+/// Maximum number of commands that wait at one member.
 pub const COMMANDS_MAX: usize = 65_536;
-/// Bytes of commands that wait at one member at the most.
+/// Maximum total size of the commands that wait at one member, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 512 << 20;
-/// Reads, and questions about leases, that wait at one member at the most. Each belongs to a call, whose bound is reached first
-/// and has a share for each connection.
+/// Maximum number of reads and lease requests that wait at one member. Each of them belongs to a call. The limit on
+/// calls is reached first, and that limit has a fair share for each connection.
 pub const READS_MAX: usize = 524_288;
 
-/// Room that the list of deliveries keeps, elements.
+/// Maximum capacity, in elements, that the list of deliveries keeps between batches.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
-/// Ids count up: spreading them is all that a hash has to do.
+/// A multiplicative (Fibonacci) hasher. Ids and tickets are sequential, so the hash only has to spread them.
 #[derive(Default)]
 pub struct CountingHasher(u64);
 
@@ -55,21 +57,22 @@ type CommandAnswer = Result<Reply, CallError>;
 type ReadAnswer = Result<(), CallError>;
 type LeaseAnswer = Result<Option<u64>, CallError>;
 
-/// Where an answer goes.
+/// The channel to a waiting caller.
 struct Awaiting<A> {
     sender: oneshot::Sender<A>,
-    /// The caller's, of the clients' threads.
+    /// Number of the client thread on which the caller runs.
     thread: usize,
 }
 
 impl<A> Awaiting<A> {
-    /// For a caller on this thread.
+    /// Creates the channel for a caller on the current thread.
     fn new() -> (Self, oneshot::Receiver<A>) {
         let (sender, receiver) = oneshot::channel();
         (Self { sender, thread: own_number() }, receiver)
     }
 }
 
+/// A caller that waits for the outcome of a command.
 struct Waiter {
     answer: Awaiting<CommandAnswer>,
     /// The number of the caller's connection.
@@ -93,7 +96,7 @@ impl Commands {
     }
 }
 
-/// How many commands there are, and how large they are together.
+/// The count and the total size of the waiting commands, per connection.
 struct CommandRoom {
     counts: Shares,
     bytes: Shares,
@@ -106,7 +109,7 @@ impl Default for CommandRoom {
 }
 
 impl CommandRoom {
-    /// Takes room for a command, if its connection may.
+    /// Reserves room for a command. Returns false if that would exceed the connection's share.
     fn take(&mut self, connection: u32, need: Need, bytes: usize) -> bool {
         if !self.counts.take(connection, 1, need) {
             return false;
@@ -124,18 +127,25 @@ impl CommandRoom {
     }
 }
 
+/// Reads that share one ticket, and so one request for a read index.
 struct ReadGroup {
     answers: Vec<Awaiting<ReadAnswer>>,
     deadline_ms: u64,
 }
 
+/// A caller that waits for the reply to a lease request.
+struct LeaseWaiter {
+    answer: Awaiting<LeaseAnswer>,
+    deadline_ms: u64,
+}
+
 #[derive(Default)]
 struct Reads {
-    /// The group that the node has not taken yet: reads that arrive may still join it.
+    /// Ticket of the group that the node has not taken yet. New reads may still join this group.
     open: Option<u64>,
     groups: Map<ReadGroup>,
-    leases: Map<(Awaiting<LeaseAnswer>, u64)>,
-    /// Reads in all groups.
+    leases: Map<LeaseWaiter>,
+    /// Number of reads in all groups.
     grouped: usize,
     last_ticket: u64,
 }
@@ -148,7 +158,7 @@ enum Delivery {
 }
 
 impl Delivery {
-    /// Where it goes.
+    /// Returns the number of the caller's client thread.
     fn thread(&self) -> usize {
         match self {
             Self::Command(Awaiting { thread, .. }, _)
@@ -158,31 +168,31 @@ impl Delivery {
     }
 }
 
-/// For the callers of one thread.
+/// The results that wait for delivery on one client thread.
 #[derive(Default)]
 struct Deliveries {
     ready: Mutex<Vec<Delivery>>,
     wake: Notify,
 }
 
-/// The tables.
+/// The tables of all callers that wait at this member.
 pub struct Waiting {
     first_id: u64,
     next_id: AtomicU64,
     commands: Mutex<Commands>,
     reads: Mutex<Reads>,
-    /// What has left the tables; no more than was in them.
+    /// Results that wait for delivery. Each replaces a table entry, so they need no bound of their own.
     deliveries: PerThread<Deliveries>,
-    /// Those of sampled calls.
+    /// The commands of calls that are sampled for tracing.
     followed: Arc<FollowedCommands>,
     timeline: Timeline,
 }
 
 impl Waiting {
-    /// For callers on so many threads. Ids count up from `first_id`, which should be random, so that two lives of a member do
-    /// not meet.
+    /// Creates empty tables for callers on `threads` client threads. Command ids count up from `first_id`, which should
+    /// be random, so that ids from before a restart do not collide with new ones.
     pub fn new(first_id: u64, threads: usize) -> Self {
-        // Room to count: ids never reach 0, which means that nobody waits.
+        // Clear the top bit, so that ids never wrap around to 0. The id 0 marks a command without a waiting caller.
         let first_id = (first_id & (u64::MAX >> 1)).max(1);
         Self {
             first_id,
@@ -195,17 +205,18 @@ impl Waiting {
         }
     }
 
-    /// Commands of which the stages are told.
+    /// Returns the commands whose stages are traced.
     pub fn followed(&self) -> &Arc<FollowedCommands> {
         &self.followed
     }
 
-    /// When this member's commands were where.
+    /// Returns the record of when this member's commands reached each stage.
     pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
 
-    /// Enters a command of `bytes` that came by a connection: its id, and where its outcome will come.
+    /// Registers a command of `bytes` that arrived on `connection`. Returns the command's id and the receiver for its
+    /// outcome.
     pub fn enter_command(
         &self,
         connection: u32,
@@ -221,27 +232,28 @@ impl Waiting {
         if !commands.room.take(connection, need, bytes) {
             return Err(CallError::Refused(Refusal::TooManyRequests));
         }
+
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         commands.waiters.insert(id, Waiter { answer, connection, bytes, deadline_ms });
         Ok((id, receiver))
     }
 
-    /// Nobody waits for this command any more.
+    /// Removes a command whose caller has stopped waiting.
     pub fn forget_command(&self, id: u64) {
         self.commands.lock().remove(id);
     }
 
-    /// Whether a command of this id may wait here (it came from this life of this member).
+    /// Returns whether this process assigned the id, so that a caller may be waiting for the command here.
     pub fn is_local(&self, id: u64) -> bool {
         id >= self.first_id && id < self.next_id.load(Ordering::Relaxed)
     }
 
-    /// Commands that wait for their outcome.
+    /// Returns the number of commands that wait for their outcome.
     pub fn commands(&self) -> usize {
         self.commands.lock().waiters.len()
     }
 
-    /// Answers commands, with one lock for all of them.
+    /// Queues the outcomes of commands for delivery. It locks the table once for all of them.
     pub fn answer_commands(&self, answers: impl IntoIterator<Item = (u64, CommandAnswer)>) {
         let mut ready = Vec::new();
         {
@@ -255,21 +267,22 @@ impl Waiting {
         self.hand_over(ready);
     }
 
+    /// Queues each result on its caller's thread, and wakes the delivery tasks whose queues were empty.
     fn hand_over(&self, mut ready: Vec<Delivery>) {
         for (thread, deliveries) in self.deliveries.iter().enumerate() {
-            let was_empty = {
+            let needs_wake = {
                 let mut waiting = deliveries.ready.lock();
                 let was_empty = waiting.is_empty();
                 waiting.extend(ready.extract_if(.., |delivery| delivery.thread() == thread));
                 was_empty && !waiting.is_empty()
             };
-            if was_empty {
+            if needs_wake {
                 deliveries.wake.notify_one();
             }
         }
     }
 
-    /// Runs for ever on each of the callers' threads: tells its callers what was answered.
+    /// Delivers results to the callers on this client thread. Runs forever on each client thread.
     pub async fn run_delivery(&self) {
         let mut ready = Vec::new();
         loop {
@@ -281,7 +294,7 @@ impl Waiting {
     fn deliver(&self, ready: &mut Vec<Delivery>) {
         std::mem::swap(&mut *self.deliveries.own().ready.lock(), ready);
         for delivery in ready.drain(..) {
-            // The caller may have gone.
+            // A send fails if the caller has stopped waiting, which is harmless.
             match delivery {
                 Delivery::Command(caller, answer) => drop(caller.sender.send(answer)),
                 Delivery::Read(caller, answer) => drop(caller.sender.send(answer)),
@@ -291,24 +304,27 @@ impl Waiting {
         ready.shrink_to(KEPT_CAPACITY_MAX);
     }
 
-    /// Enters a read: where its turn will be told, and the ticket to ask the node for, unless an earlier caller of the
-    /// same group does so.
+    /// Registers a linearizable read. Returns a ticket, which the caller must post to the node, and a receiver that
+    /// resolves when the read may run. The ticket is `None` if the read joins a group whose first caller posts it.
     pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
         reads.ensure_room()?;
         reads.grouped += 1;
+
         if let Some(ticket) = reads.open {
             reads.groups.get_mut(&ticket).expect("an open group is in the table").answers.push(answer);
             return Ok((None, receiver));
         }
+
         let ticket = reads.new_ticket();
         reads.open = Some(ticket);
         reads.groups.insert(ticket, ReadGroup { answers: vec![answer], deadline_ms });
         Ok((Some(ticket), receiver))
     }
 
-    /// The node takes this ticket: a read that arrives from here on must not share it.
+    /// Closes a group when the node takes its ticket. A later read must not join the group, because the group's read
+    /// index may be too old for that read.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {
@@ -316,7 +332,7 @@ impl Waiting {
         }
     }
 
-    /// Answers the reads of these tickets.
+    /// Queues `answer` for all reads in the groups of these tickets.
     pub fn answer_reads(&self, tickets: &[u64], answer: ReadAnswer) {
         let mut ready = Vec::new();
         {
@@ -328,27 +344,27 @@ impl Waiting {
         self.hand_over(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
     }
 
-    /// Enters a renewal or a question about a lease: its ticket, and where the answer will come.
+    /// Registers a lease renewal or TTL query. Returns its ticket and the receiver for the reply.
     pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
         reads.ensure_room()?;
         let ticket = reads.new_ticket();
-        reads.leases.insert(ticket, (answer, deadline_ms));
+        reads.leases.insert(ticket, LeaseWaiter { answer, deadline_ms });
         Ok((ticket, receiver))
     }
 
-    /// Answers requests about leases by their tickets.
+    /// Queues the replies to lease requests, which are identified by their tickets.
     pub fn answer_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseAnswer)>) {
         let mut reads = self.reads.lock();
-        let deliver = |(ticket, answer)| Some(Delivery::Lease(reads.leases.remove(&ticket)?.0, answer));
+        let deliver = |(ticket, answer)| Some(Delivery::Lease(reads.leases.remove(&ticket)?.answer, answer));
         let ready = answers.into_iter().filter_map(deliver).collect();
         drop(reads);
         self.hand_over(ready);
     }
 
-    /// Takes out whoever waited beyond its deadline; each is told that time is up. Answers the next deadline of those who
-    /// still wait; [`u64::MAX`]: nobody does.
+    /// Removes all callers whose deadline has passed, and fails them with a timeout. Returns the earliest deadline of
+    /// the remaining callers, or [`u64::MAX`] if there are none.
     pub fn expire(&self, now_ms: u64) -> u64 {
         let mut next_ms = u64::MAX;
         let mut is_late = |deadline_ms: u64| {
@@ -358,6 +374,8 @@ impl Waiting {
             }
             is_late
         };
+
+        // Expire commands. Their callers are woken after the lock is released.
         let mut late = Vec::new();
         {
             let mut commands = self.commands.lock();
@@ -370,6 +388,8 @@ impl Waiting {
         for caller in late {
             let _ = caller.sender.send(Err(CallError::TimedOut));
         }
+
+        // Expire reads and lease requests.
         let mut late = Vec::new();
         {
             let mut reads = self.reads.lock();
@@ -382,25 +402,27 @@ impl Waiting {
             for ticket in tickets {
                 reads.take_group(ticket, &mut late);
             }
-            // A dropped sender tells its caller that time is up.
-            reads.leases.retain(|_, (_, deadline_ms)| !is_late(*deadline_ms));
+            // The caller treats a dropped sender as a timeout.
+            reads.leases.retain(|_, waiter| !is_late(waiter.deadline_ms));
         }
         for caller in late {
             let _ = caller.sender.send(Err(CallError::TimedOut));
         }
+
         next_ms
     }
 
-    /// Refuses everybody who waits and everybody who comes.
+    /// Fails all waiting callers, and refuses all later commands.
     pub fn stop(&self) {
         let waiters = {
             let stopped = Commands { is_stopped: true, ..Commands::default() };
             std::mem::replace(&mut *self.commands.lock(), stopped).waiters
         };
         for waiter in waiters.into_values() {
-            // Its command may be in the log already: nobody can say what becomes of it.
+            // The command may already be in the log, so its outcome is unknown. Report a timeout, not a refusal.
             let _ = waiter.answer.sender.send(Err(CallError::TimedOut));
         }
+
         let tickets: Vec<u64> = self.reads.lock().groups.keys().copied().collect();
         self.answer_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
         self.reads.lock().leases.clear();
@@ -408,7 +430,7 @@ impl Waiting {
 }
 
 impl Reads {
-    /// Reads and questions about leases together: they share one bound.
+    /// Returns the number of waiting reads and lease requests, which share one bound.
     fn waiting(&self) -> usize {
         self.grouped + self.leases.len()
     }
@@ -422,6 +444,7 @@ impl Reads {
         self.last_ticket
     }
 
+    /// Removes the group of `ticket`, and appends its callers to `into`.
     fn take_group(&mut self, ticket: u64, into: &mut Vec<Awaiting<ReadAnswer>>) {
         if self.open == Some(ticket) {
             self.open = None;

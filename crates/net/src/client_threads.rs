@@ -1,8 +1,8 @@
-//! The threads that serve clients: one where processors are few, several where they are many.
+//! The threads that serve clients. A machine with few processors has one, and a larger machine has several.
 //!
-//! Each is a runtime of its own, and a connection stays with one of them from its first byte to its last. So what is told to
-//! many callers at once still costs one wake-up for each thread, and a long answer delays the connections of its own thread
-//! only. Owns which connection goes where, and what each thread has for itself ([`PerThread`]).
+//! Each thread has its own tokio runtime, and a connection stays on one thread for its whole life. So results for many
+//! callers cost only one wake-up per thread, and a long reply delays only the connections of its own thread. This
+//! module assigns connections to threads, and provides per-thread state ([`PerThread`]).
 
 use crate::socket::Socket;
 use crate::thread;
@@ -15,21 +15,24 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::available_parallelism;
 use tokio::runtime::{Builder, Handle};
 
-/// As many at the most: what they hand their commands to are single threads.
+/// Maximum number of client threads. More would not help, because they all pass their commands to the same node, disk
+/// and apply threads.
 const THREADS_MAX: usize = 64;
 
-/// As many at the most if nobody says how many.
+/// Maximum number of client threads if the flag does not set the number.
 const THREADS_CHOSEN_MAX: usize = 8;
 
-/// Helper threads of each but the first, at the most.
+/// Maximum size of the blocking thread pool of each client thread except the first.
 const BLOCKING_THREADS_MAX: usize = 4;
 
 thread_local! {
-    /// Which of the clients' threads this is. Others count as the first, which looks after what belongs to no client.
+    /// Number of this client thread. All other threads have the number 0, like the first client thread, which also runs
+    /// the work that belongs to no client.
     static NUMBER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// How many threads serve clients. `asked`: `--quorate-client-threads`.
+/// Returns the number of client threads. `asked` is the value of `--quorate-client-threads`, where 0 selects the
+/// default.
 pub fn count(asked: usize) -> usize {
     match asked {
         0 => count_for(available_parallelism().map_or(1, NonZeroUsize::get)),
@@ -37,18 +40,18 @@ pub fn count(asked: usize) -> usize {
     }
 }
 
-/// Half of the processors: a client's call costs the node's, the disk's and the store's thread something, too. On two or three
-/// a second one makes all slower.
+/// Returns the default number of client threads. It is half of the processors, because each call also uses the node,
+/// disk and apply threads. On two or three processors, a second client thread slows everything down.
 fn count_for(processors: usize) -> usize {
     (processors / 2).clamp(1, THREADS_CHOSEN_MAX)
 }
 
-/// Which of the clients' threads this is.
+/// Returns the number of the current client thread, or 0 on any other thread.
 pub fn own_number() -> usize {
     NUMBER.get()
 }
 
-/// One of something for each of the clients' threads. There must be one for each thread that asks.
+/// One value for each client thread. It must be created with the number of all client threads that use it.
 #[derive(Debug)]
 pub struct PerThread<T>(Box<[T]>);
 
@@ -59,12 +62,12 @@ impl<T: Default> PerThread<T> {
 }
 
 impl<T> PerThread<T> {
-    /// This thread's own.
+    /// Returns the value of the current thread.
     pub fn own(&self) -> &T {
         &self.0[own_number()]
     }
 
-    /// All, by the threads' numbers.
+    /// Iterates over the values in the order of the thread numbers.
     pub fn iter(&self) -> std::slice::Iter<'_, T> {
         self.0.iter()
     }
@@ -73,16 +76,17 @@ impl<T> PerThread<T> {
 #[derive(Debug)]
 struct ClientThread {
     runtime: Handle,
-    /// That are open.
+    /// Number of open connections on this thread.
     connections: AtomicUsize,
 }
 
-/// The runtimes of the clients' threads.
+/// The runtimes of the client threads.
 #[derive(Clone, Debug)]
 pub struct ClientThreads(Arc<[ClientThread]>);
 
 impl ClientThreads {
-    /// The thread of this runtime, and so many further ones that there are `count`. They end with the process.
+    /// Uses the runtime `first` as thread 0, and starts more threads until there are `count`. They run until the
+    /// process exits.
     pub fn start(count: usize, first: Handle) -> io::Result<Self> {
         let further = (1..count).map(|number| {
             let runtime =
@@ -94,12 +98,13 @@ impl ClientThreads {
             })?;
             Ok(handle)
         });
+
         let runtimes = std::iter::once(Ok(first)).chain(further);
         let thread = |runtime| ClientThread { runtime, connections: AtomicUsize::new(0) };
         Ok(Self(runtimes.map(|runtime| runtime.map(thread)).collect::<io::Result<_>>()?))
     }
 
-    /// Only the thread that this task runs on.
+    /// Returns a set that consists only of the current runtime.
     pub fn only_this() -> Self {
         Self([ClientThread { runtime: Handle::current(), connections: AtomicUsize::new(0) }].into())
     }
@@ -108,30 +113,33 @@ impl ClientThreads {
         self.0.len()
     }
 
-    /// Runs a task on each of them.
+    /// Spawns a task on each client thread.
     pub fn spawn_on_each<F: Future<Output = ()> + Send + 'static>(&self, task: impl Fn() -> F) {
         for thread in &*self.0 {
             thread.runtime.spawn(task());
         }
     }
 
-    /// Tasks that they look after.
+    /// Returns the number of live tasks on all client threads.
     pub fn tasks(&self) -> usize {
         self.0.iter().map(|thread| thread.runtime.metrics().num_alive_tasks()).sum()
     }
 
-    /// Has a connection that this thread accepted served where the fewest are open. `serve` is called at once.
+    /// Serves a connection that this thread has accepted on the thread with the fewest open connections. `serve` is
+    /// called at once, and its future runs on the chosen thread.
     pub fn serve<F>(&self, connection: Socket, serve: impl FnOnce(Socket) -> F) -> io::Result<()>
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let number = self.least_busy();
         let ClientThread { runtime, connections } = &self.0[number];
-        // A connection is counted where it is served.
+
+        // Count the connection on the chosen thread until its task ends.
         connections.fetch_add(1, Relaxed);
         let open = scopeguard::guard(self.clone(), move |threads| {
             threads.0[number].connections.fetch_sub(1, Relaxed);
         });
+
         let is_here = number == own_number();
         let serving = serve(if is_here { connection } else { connection.moved_to(runtime)? });
         runtime.spawn(async move {
@@ -141,7 +149,7 @@ impl ClientThreads {
         Ok(())
     }
 
-    /// The number of the thread with the fewest open connections.
+    /// Returns the number of the thread with the fewest open connections.
     fn least_busy(&self) -> usize {
         let fewest = self.0.iter().enumerate().min_by_key(|(_, thread)| thread.connections.load(Relaxed));
         fewest.map_or(0, |(number, _)| number)
@@ -171,27 +179,30 @@ mod tests {
         let own = Arc::new(PerThread::<AtomicUsize>::new(THREADS));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound");
-        let (told, mut served) = mpsc::unbounded_channel::<(usize, ThreadId)>();
+        let (reports, mut served) = mpsc::unbounded_channel::<(usize, ThreadId)>();
+
         let mut clients = Vec::new();
         for _ in 0..2 * THREADS {
             clients.push(TcpStream::connect(address).await.expect("listening"));
             let (accepted, _) = listener.accept().await.expect("a client");
-            let (told, own) = (told.clone(), own.clone());
+            let (reports, own) = (reports.clone(), own.clone());
             let serve = |mut socket: Socket| async move {
                 while let Ok(byte) = socket.read_u8().await {
                     own.own().fetch_add(1, Relaxed);
-                    let _ = told.send((own_number(), std::thread::current().id()));
+                    let _ = reports.send((own_number(), std::thread::current().id()));
                     socket.write_u8(byte + 1).await.expect("connected");
                 }
             };
             threads.serve(Socket::Tcp(accepted), serve).expect("served");
         }
+
         for round in 0..2 {
             for client in &mut clients {
                 client.write_u8(round).await.expect("connected");
                 assert_eq!(client.read_u8().await.expect("answered"), round + 1);
             }
         }
+
         let mut bytes = HashMap::<(usize, ThreadId), usize>::new();
         for _ in 0..4 * THREADS {
             *bytes.entry(served.recv().await.expect("told")).or_default() += 1;

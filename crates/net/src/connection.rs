@@ -1,6 +1,5 @@
-//! One client connection: HTTP/1 or HTTP/2, told apart by its first bytes, until it closes or the server stops.
-//!
-//! Knows nothing of what is served.
+//! Serves one client connection until it closes or the server stops. The first bytes of the connection decide between
+//! HTTP/1 and HTTP/2. This module does not know which services it carries.
 
 mod authority;
 mod busy;
@@ -44,52 +43,55 @@ use tokio::sync::watch;
 pub use sent::Sent;
 pub use whole::Answerer;
 
-/// What every HTTP/2 connection begins with.
+/// The preface with which every HTTP/2 connection starts.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How long a connection may stay silent before its first bytes.
 const FIRST_BYTES_SECONDS_MAX: u64 = 60;
 
-/// Bytes a client may send on one stream ahead of being read.
+/// HTTP/2 flow-control window of a stream: the bytes that a client may send before the server reads them.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
-/// Bytes a client may send on all streams ahead of being read, if few are connected.
+/// HTTP/2 flow-control window of a whole connection, if few clients are connected.
 const CONNECTION_WINDOW_BYTES_MAX: u32 = 16 << 20;
 
-/// The same in a crowd: HTTP/2's own figure, which can't be made smaller.
+/// Flow-control window of a connection if very many clients are connected. This is HTTP/2's initial window, which
+/// cannot be reduced.
 const CONNECTION_WINDOW_BYTES_MIN: u32 = 65_535;
 
-/// What the clients of a crowd may send ahead together, when each has its share.
+/// Budget for the flow-control windows of all connections. A new connection gets this budget divided by the number of
+/// connections.
 const WINDOWS_BYTES: u32 = 256 << 20;
 
-/// Calls that were given up before this side looked at them, at the most: a client that was cut off for a while sends all of its
-/// at once. With more the connection ends, and with it the client's watches.
+/// Maximum number of calls that a client may cancel before the server has accepted them. It is high because a client
+/// that was cut off for a while sends all of its cancelled calls at once. Exceeding it closes the connection, which
+/// also ends the client's watches.
 const GIVEN_UP_MAX: usize = 4_096;
 
-/// Bytes of an answer that wait for the client to take them.
+/// Maximum number of bytes of a reply that are buffered until the client reads them.
 const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of a request's head.
+/// Maximum size of a request's headers, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// A smaller head is not counted: the bound on calls bounds it.
+/// Headers up to this size are not counted. The bound on calls limits their total.
 const SMALL_HEAD_BYTES: usize = 2 << 10;
 
-/// How clients' connections are kept.
+/// The stream limit and keepalive settings of client connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionSettings {
-    /// Streams of one connection at a time; further ones are refused.
+    /// Maximum number of concurrent streams on a connection. Further streams are refused.
     pub concurrent_streams_max: u32,
-    /// How long a connection may be silent before it is asked whether it lives.
+    /// How long a connection may be idle before the server sends a keepalive ping.
     pub keep_alive_interval: Duration,
-    /// How long it may take to answer.
+    /// How long the client may take to answer a keepalive ping.
     pub keep_alive_timeout: Duration,
-    /// The shortest time between a client's pings.
+    /// Minimum interval that a client must keep between its pings.
     pub ping_interval_min: Duration,
 }
 
 impl Default for ConnectionSettings {
-    /// gRPC-Go's.
+    /// Returns the defaults of gRPC-Go.
     fn default() -> Self {
         Self {
             concurrent_streams_max: u32::MAX,
@@ -100,19 +102,19 @@ impl Default for ConnectionSettings {
     }
 }
 
-/// What a listener for clients serves.
+/// The protocols that a client listener serves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Traffic {
     #[default]
     All,
-    /// gRPC alone: HTTP has a listener of its own (`--listen-client-http-urls`).
+    /// Only gRPC, because HTTP has a separate listener (`--listen-client-http-urls`).
     Grpc,
-    /// Pages and the JSON gateway; without TLS over HTTP/1 alone.
+    /// HTTP pages and the JSON gateway. Without TLS, only HTTP/1 is accepted.
     Http,
 }
 
 impl Traffic {
-    /// As the log names it.
+    /// Returns the name that is used in log messages.
     pub fn name(self) -> &'static str {
         match self {
             Self::All => "grpc+http",
@@ -121,7 +123,7 @@ impl Traffic {
         }
     }
 
-    /// Whether a connection that begins like this is served at all.
+    /// Returns whether the listener accepts a connection with this HTTP version and encryption.
     fn takes(self, version: Version, is_encrypted: bool) -> bool {
         match (self, version) {
             (Self::Grpc, Version::Http1) => false,
@@ -131,22 +133,22 @@ impl Traffic {
     }
 }
 
-/// What is known of who is at the other end of a connection.
+/// Facts about a connection and its client.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    /// Its number, its address, and the memory that it holds.
+    /// The connection's number, remote address and memory usage.
     pub connection: Opened,
-    /// The common name (which may be empty) of the certificate that the client showed, verified. Only with
-    /// `--client-cert-auth`: then it may stand for a user's name.
+    /// The common name of the client's verified certificate, which may be empty. It is set only with
+    /// `--client-cert-auth`, and may then serve as a user name.
     pub common_name: Option<Arc<str>>,
-    /// Whether nobody on the way can read or change what is said.
+    /// Whether the connection uses TLS.
     pub is_encrypted: bool,
-    /// What is served here.
+    /// The protocols that the connection's listener serves.
     pub traffic: Traffic,
 }
 
 impl ConnectionInfo {
-    /// Enters a connection among the others. It stays there until the second part is dropped.
+    /// Registers a connection in `loads`. It stays registered until the returned [`OpenLoad`] is dropped.
     pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, OpenLoad) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
         let load = loads.open(Some(Arc::new(accepted.remote.to_string())));
@@ -155,7 +157,8 @@ impl ConnectionInfo {
     }
 }
 
-/// Serves a client. `answer_whole` is given requests over HTTP/1 that came whole.
+/// Serves a client connection. `answer_whole` is a fast path for HTTP/1 requests that arrived in one piece, and
+/// `answer` handles all other requests.
 pub async fn serve_client<A, F>(
     settings: ConnectionSettings,
     load: OpenLoad,
@@ -179,14 +182,14 @@ where
     serve_with(terms, stream, answer, shutdown).await
 }
 
-/// The window of a connection that comes when so many others are open.
+/// Returns the flow-control window for a new connection, given the number of other open connections.
 fn window_bytes(others: usize) -> u32 {
     let connections = u32::try_from(others).unwrap_or(u32::MAX).saturating_add(1);
     (WINDOWS_BYTES / connections).clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
-/// Serves a connection, which shares the bounds of `loads` with others. `answer` is given each request, and what turns true when
-/// the server stops: answers without an end must end then.
+/// Serves a connection that shares the bounds of `loads` with other connections. `answer` is called with each request
+/// and with a flag that turns true when the server stops. Endless replies, such as watches, must end at that point.
 pub async fn serve<A, F>(
     settings: ConnectionSettings,
     loads: Arc<Loads>,
@@ -209,14 +212,15 @@ where
     serve_with(terms, stream, answer, shutdown).await
 }
 
-/// How one connection is served.
+/// The parameters with which one connection is served.
 struct Terms {
     settings: ConnectionSettings,
     window_bytes: u32,
     load: OpenLoad,
     traffic: Traffic,
     is_encrypted: bool,
-    /// Who answers requests over HTTP/1 that came whole; else they go the way of the others.
+    /// The fast path for HTTP/1 requests that arrived in one piece. If it is `None`, they are handled like all other
+    /// requests.
     answer_whole: Option<Answerer>,
 }
 
@@ -239,11 +243,13 @@ where
         },
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
     };
+
     if !terms.traffic.takes(version, terms.is_encrypted) {
         return Ok(());
     }
+
     let stream = Rewound { first, stream };
-    // Each in a box, so that a connection that waits for long holds no more than its own part.
+    // Box each protocol's future, so that a long-lived connection holds only the memory of the protocol that it uses.
     match version {
         Version::Http2 => Box::pin(serve_http2(terms, stream, answer, shutdown)).await,
         Version::Http1 => {
@@ -277,6 +283,7 @@ where
         .keep_alive_interval(settings.keep_alive_interval)
         .keep_alive_timeout(settings.keep_alive_timeout)
         .auto_date_header(false);
+
     let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min));
     let stopping = shutdown.clone();
     let answering = load.connection().clone();
@@ -291,6 +298,7 @@ where
             Ok::<_, Infallible>(response.map(|body| call.answer(body, head)))
         })
     });
+
     let mut connection = pin!(builder.serve_connection(io, service));
     tokio::select! {
         result = connection.as_mut() => return Ok(result?),
@@ -300,7 +308,7 @@ where
     Ok(connection.await?)
 }
 
-/// The permits for a call and for its head; `None` if there is no room.
+/// Returns the permits for a call and, if they are large, for its headers. Returns `None` if there is no room.
 fn admit(connection: &Opened, request: &Request<Incoming>) -> Option<(Held, Option<Box<Held>>)> {
     let call = connection.take(What::Calls, 1, || busy::need(request))?;
     match busy::head_bytes(request) {
@@ -309,7 +317,8 @@ fn admit(connection: &Opened, request: &Request<Incoming>) -> Option<(Held, Opti
     }
 }
 
-/// An answer without its content, but for the length. For HTTP/1 hyper does it.
+/// Turns a response into the response to a HEAD request: it drops the body and keeps the content length. For HTTP/1,
+/// hyper does this itself.
 fn head_of(response: Response<ReplyBody>) -> Response<ReplyBody> {
     let (mut parts, body) = response.into_parts();
     if let Some(length) = body.size_hint().exact() {
@@ -318,7 +327,7 @@ fn head_of(response: Response<ReplyBody>) -> Response<ReplyBody> {
     Response::from_parts(parts, ReplyBody::Empty)
 }
 
-/// Why a connection ended early. Nobody but the log wants to know.
+/// The reason why a connection ended early. It is only logged.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error(transparent)]
@@ -333,7 +342,7 @@ enum Version {
     Http2,
 }
 
-/// Reads until it is clear what the client speaks.
+/// Reads until the bytes either match the HTTP/2 preface or differ from it. Returns those bytes and the HTTP version.
 async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, Version)> {
     let mut first = BytesMut::with_capacity(PREFACE.len());
     loop {
@@ -348,7 +357,7 @@ async fn first_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes
     }
 }
 
-/// A stream whose first bytes were read already and are given again.
+/// A stream that replays the bytes that were already read from it, and then continues.
 struct Rewound<S> {
     first: Bytes,
     stream: S,
@@ -363,7 +372,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Rewound<S> {
         out.put_slice(&self.first[..bytes]);
         self.first.advance(bytes);
         if self.first.is_empty() {
-            // What it was a part of may be large, and the connection may now wait for long.
+            // Release the underlying buffer. It may be large, and the connection may stay idle for a long time.
             self.first = Bytes::new();
         }
         Poll::Ready(Ok(()))

@@ -1,10 +1,12 @@
-//! The memory that clients make a member or proxy hold: calls, requests, watchers, and answers that wait to be taken.
+//! Bounds the memory that clients can make a member or proxy hold for calls, requests, watchers and unread replies.
 //!
-//! A [`Held`] is a permit. It travels with the bytes that it counts, and is given back when the last of them is dropped.
+//! A [`Held`] is a permit for a part of a bound. It travels with the bytes that it counts, and is released when the
+//! last of them is dropped.
 //!
-//! Each has a bound for all connections together. A connection may take no more of it than it leaves free
-//! ([`crate::shares`]). If many connections fill a bound all the same, the one that holds the most is closed for one that
-//! holds little, and so it is when answers wait beyond their bound, which can't be refused any more.
+//! Each kind of memory has one bound for all connections together. A connection may take at most as much of a bound as
+//! it leaves free ([`crate::shares`]). Many connections together can still fill a bound. Then the connection that holds
+//! the most is closed, to make room for a connection that holds little. Replies cannot be refused, since they already
+//! exist. So when unread replies exceed their bound, the connections that hold the most are closed, too.
 
 use crate::shares::{NO_CONNECTION, Need, may_hold};
 use bytes::Bytes;
@@ -19,14 +21,14 @@ use std::task::{Context, Poll, ready};
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
 
-/// What is held.
+/// The kinds of resources that have a bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum What {
-    /// Calls over HTTP/2 that go on.
+    /// Number of HTTP/2 calls in progress.
     Calls,
-    /// Bytes of requests, from the first one read or inflated until they are answered.
+    /// Bytes of requests, from when they are read or decompressed until the request is answered.
     Requests,
-    /// Bytes of answers that their clients have not taken.
+    /// Bytes of replies that clients have not read yet.
     Answers,
     /// Bytes of watchers and their keys.
     Watchers,
@@ -34,21 +36,23 @@ pub enum What {
 
 const KINDS: usize = 4;
 
-/// The bounds, by what is held.
+/// The bound for each kind of resource, indexed by [`What`].
 const BOUNDS: [usize; KINDS] = [262_144, 512 << 20, 640 << 20, 384 << 20];
 
-/// Smaller pieces are not counted: the bound on calls bounds them.
+/// Pieces of a reply below this size are not counted. The bound on calls limits their total.
 const SMALL_BYTES: usize = 4 << 10;
-/// The same for the parts of a request.
+/// Parts of a request up to this size are not counted. The bound on calls limits their total.
 const SMALL_REQUEST_BYTES: usize = 1 << 10;
-/// A message up to this size may be a part of a larger buffer of the connection, which it would keep alive.
+/// A message up to this size is copied, because it may be a slice that would keep a larger buffer of the connection
+/// alive.
 const FRAME_BYTES: usize = 16 << 10;
 
-/// A connection is closed for another one only if it holds so many times as much, by what is held. Of requests it takes less,
-/// so that puts of ordinary size arrive beside as many half ones of the largest size as there is room for.
+/// A connection is closed to make room for another only if it holds this many times as much. Indexed by [`What`]. The
+/// factor for requests is lower, so that puts of ordinary size still get through when half-sent requests of the maximum
+/// size fill the bound.
 const FAR_MORE: [usize; KINDS] = [16, 4, 16, 16];
 
-/// Of all connections.
+/// The bounds and the usage of all connections.
 #[derive(Debug)]
 pub struct Loads {
     bounds: [Bound; KINDS],
@@ -59,27 +63,35 @@ pub struct Loads {
 struct Bound {
     max: usize,
     taken: AtomicUsize,
-    /// No connection holds more. Spares a look at all of them for each refusal.
+    /// An upper limit on the amount that any one connection holds. It saves a scan of all connections for each refusal.
     heaviest: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Connections {
     open: BTreeMap<u32, Arc<Load>>,
-    /// Numbers of connections that were closed.
+    /// Numbers of closed connections, for reuse.
     free: Vec<u32>,
 }
 
-/// Of one connection.
+/// The usage of one connection.
 #[derive(Debug)]
 struct Load {
     loads: Arc<Loads>,
     number: u32,
     remote: Option<Arc<String>>,
     own: [AtomicUsize; KINDS],
-    /// Why the connection must be closed.
+    /// The resource for which the connection must be closed. Unset while the connection may stay open.
     cut_for: OnceLock<What>,
     cut: Notify,
+}
+
+/// The usage of one bound after an addition.
+struct Usage {
+    /// The amount that the connection holds.
+    own: usize,
+    /// The amount that all connections hold together.
+    taken: usize,
 }
 
 impl Loads {
@@ -92,10 +104,11 @@ impl Loads {
         Arc::new(Self { bounds: bounds.map(bound), connections: Mutex::default() })
     }
 
-    /// A connection begins, of who is at `remote`.
+    /// Registers a new connection from the address `remote`.
     pub fn open(self: &Arc<Self>, remote: Option<Arc<String>>) -> OpenLoad {
         let mut connections = self.connections.lock();
-        // From 1 on: see `NO_CONNECTION`. All numbers below the highest are open or free.
+        // Numbers start at 1, because 0 is `NO_CONNECTION`. Every number up to the highest is either open or free, so
+        // if none is free, the count of open connections gives the next number.
         let number = connections.free.pop().unwrap_or(connections.open.len() as u32 + 1);
         let load = self.load(number, remote);
         connections.open.insert(number, load.clone());
@@ -103,16 +116,23 @@ impl Loads {
     }
 
     fn load(self: &Arc<Self>, number: u32, remote: Option<Arc<String>>) -> Arc<Load> {
-        let (own, cut_for, cut) = (Default::default(), OnceLock::new(), Notify::new());
-        Arc::new(Load { loads: self.clone(), number, remote, own, cut_for, cut })
+        Arc::new(Load {
+            loads: self.clone(),
+            number,
+            remote,
+            own: Default::default(),
+            cut_for: OnceLock::new(),
+            cut: Notify::new(),
+        })
     }
 
-    /// Stands for the process itself. Its bytes count for the bounds, but it is never closed.
+    /// Returns a pseudo-connection for the process's own work. Its bytes count against the bounds, but it is never
+    /// closed.
     pub fn unattributed(self: &Arc<Self>) -> Opened {
         Opened(self.load(NO_CONNECTION, None))
     }
 
-    /// What all connections hold together.
+    /// Returns how much of a resource all connections hold together.
     pub fn taken(&self, what: What) -> usize {
         self.bound(what).taken.load(Relaxed)
     }
@@ -121,14 +141,17 @@ impl Loads {
         &self.bounds[what as usize]
     }
 
-    /// Closes the connections that hold the most, until what the others hold `is_enough`, or none of them holds more than
-    /// `least`. Answers whether it is.
+    /// Closes connections, largest holder first, until `is_enough` accepts the total that the remaining connections
+    /// hold. Only connections that hold more than `least` are closed. Returns whether the goal was reached.
     fn cut_heaviest(&self, what: What, least: usize, is_enough: impl Fn(usize) -> bool) -> bool {
         let connections = self.connections.lock();
         let held = |load: &Load| load.own(what).load(Relaxed);
         let is_cut = |load: &Load| load.cut_for.get().is_some();
+
+        // Connections that are already being closed will release their memory soon.
         let leaving: usize = connections.open.values().filter(|load| is_cut(load)).map(|load| held(load)).sum();
         let mut staying = self.bound(what).taken.load(Relaxed).saturating_sub(leaving);
+
         while !is_enough(staying) {
             let heaviest = connections.open.values().filter(|load| !is_cut(load)).max_by_key(|load| held(load));
             let most = heaviest.map_or(0, |load| held(load));
@@ -148,14 +171,14 @@ impl Load {
         &self.own[what as usize]
     }
 
-    /// Takes more of a bound, however much is taken. Answers what this connection then holds, and what all do.
-    fn add(&self, what: What, amount: usize) -> (usize, usize) {
+    /// Adds `amount` to the usage without checking the bound, and returns the new usage.
+    fn add(&self, what: What, amount: usize) -> Usage {
         let own = self.own(what).fetch_add(amount, Relaxed) + amount;
         let bound = self.loads.bound(what);
         if own > bound.heaviest.load(Relaxed) {
             bound.heaviest.fetch_max(own, Relaxed);
         }
-        (own, bound.taken.fetch_add(amount, Relaxed) + amount)
+        Usage { own, taken: bound.taken.fetch_add(amount, Relaxed) + amount }
     }
 
     fn give_back(&self, what: What, amount: usize) {
@@ -163,9 +186,10 @@ impl Load {
         self.loads.bound(what).taken.fetch_sub(amount, Relaxed);
     }
 
-    /// Takes more of a bound, if this connection may.
+    /// Takes `amount` more of a bound, and returns whether that was allowed. `need` is called only if the ordinary
+    /// share is exceeded.
     fn take(&self, what: What, amount: usize, need: impl FnOnce() -> Need) -> bool {
-        let (own, taken) = self.add(what, amount);
+        let Usage { own, taken } = self.add(what, amount);
         let max = self.loads.bound(what).max;
         let may = may_hold(own, taken, max, Need::Ordinary)
             || may_hold(own, taken, max, need())
@@ -176,7 +200,8 @@ impl Load {
         may
     }
 
-    /// Closes connections that hold far more than this one, which then takes of the part that is kept until they are gone.
+    /// Closes connections that hold far more than this connection, and returns whether that makes enough room. Until
+    /// they are gone, this connection borrows from the reserved part of the bound.
     fn displace(&self, what: What, own: usize) -> bool {
         let bound = self.loads.bound(what);
         let least = own.saturating_mul(FAR_MORE[what as usize]);
@@ -185,7 +210,7 @@ impl Load {
     }
 }
 
-/// A connection for as long as it is served.
+/// The registration of a connection. Dropping it unregisters the connection and frees its number.
 #[derive(Debug)]
 pub struct OpenLoad(Opened);
 
@@ -194,7 +219,7 @@ impl OpenLoad {
         &self.0
     }
 
-    /// How many other connections are open.
+    /// Returns the number of other open connections.
     pub fn others(&self) -> usize {
         self.0.0.loads.connections.lock().open.len() - 1
     }
@@ -209,27 +234,27 @@ impl Drop for OpenLoad {
     }
 }
 
-/// A connection that is open.
+/// A handle through which memory is charged to a connection.
 #[derive(Clone, Debug)]
 pub struct Opened(Arc<Load>);
 
 impl Opened {
-    /// Tells it from all others that are open.
+    /// Returns the connection's number, which is unique among the open connections.
     pub fn number(&self) -> u32 {
         self.0.number
     }
 
-    /// Takes part in a bound; whether there was so much for this connection.
+    /// Returns a permit for `amount` of a bound, or `None` if this connection may not take that much.
     pub fn take(&self, what: What, amount: usize, need: impl FnOnce() -> Need) -> Option<Held> {
         self.0.take(what, amount, need).then(|| Held { connection: self.clone(), what, amount })
     }
 
-    /// The client's address.
+    /// Returns the client's address.
     pub fn address(&self) -> Option<&str> {
         self.0.remote.as_deref().map(String::as_str)
     }
 
-    /// A permit for so many bytes of a request; `None` if there is no room. A few bytes need no room.
+    /// Returns a permit for `bytes` of a request, or `None` if there is no room. A small request gets an empty permit.
     pub fn hold_request(&self, bytes: usize) -> Option<Held> {
         if bytes <= SMALL_REQUEST_BYTES {
             return Some(self.nothing(What::Requests));
@@ -237,7 +262,8 @@ impl Opened {
         self.take(What::Requests, bytes, || Need::Ordinary)
     }
 
-    /// Bytes of a request, which are counted until the last part of them is dropped; `None` if there is no room.
+    /// Attaches a permit to the bytes of a request, so that they are counted until the last slice of them is dropped.
+    /// Returns `None` if there is no room.
     pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
         if bytes.len() <= SMALL_REQUEST_BYTES {
             return Some(copy_small(&bytes));
@@ -247,7 +273,7 @@ impl Opened {
         Some(Bytes::from_owner(Waiting { bytes, _held }))
     }
 
-    /// The same for bytes that were read for the client. They are there already, so they cannot be refused.
+    /// Like [`Self::keep_request`], but for bytes of a reply. They already exist, so they are never refused.
     pub fn keep_answer(&self, bytes: Bytes) -> Bytes {
         match self.waits(bytes.len()) {
             None => bytes,
@@ -255,17 +281,18 @@ impl Opened {
         }
     }
 
-    /// A permit that holds nothing yet.
+    /// Returns an empty permit, which can grow later.
     pub fn nothing(&self, what: What) -> Held {
         Held { connection: self.clone(), what, amount: 0 }
     }
 
-    /// A call that takes no place: it is the only one of its connection, or was refused.
+    /// Returns an empty permit for a call that is not counted, because it is the only call of its connection or was
+    /// refused.
     pub fn uncounted(&self) -> Held {
         self.nothing(What::Calls)
     }
 
-    /// Returns when the connection must be closed.
+    /// Waits until the connection must be closed to make room for others, and logs the reason.
     pub async fn cut(&self) {
         self.0.cut.notified().await;
         let remote = self.address().unwrap_or_default();
@@ -278,27 +305,31 @@ impl Opened {
         tracing::warn!("remote-addr" = remote, "closed a connection: {reason}");
     }
 
-    /// Serves the connection, unless it must be closed before that ends.
+    /// Runs `serving` to its end. Returns `None` if the connection must be closed before that.
     pub async fn unless_cut<T>(&self, serving: impl Future<Output = T>) -> Option<T> {
         let mut serving = pin!(serving);
-        // Not bound by the task's budget: once that is used up, nothing would wake the task.
+        // Exempt this future from tokio's cooperative budget. If it were polled with the budget used up, it would not
+        // register for the notification.
         let mut cut = pin!(unconstrained(self.cut()));
         let mut is_awaited = false;
         poll_fn(|cx| {
             if let Poll::Ready(ended) = serving.as_mut().poll(cx) {
                 return Poll::Ready(Some(ended));
             }
-            // Looked at again only when it is so, since a request polls this several times.
+
+            // Each request polls this closure several times. So poll `cut` only once to register the waker, and again
+            // when the connection is marked for closing.
             let is_due = !std::mem::replace(&mut is_awaited, true) || self.0.cut_for.get().is_some();
             if is_due { cut.as_mut().poll(cx).map(|()| None) } else { Poll::Pending }
         })
         .await
     }
 
-    /// Bytes of an answer that are there and wait for the client. Few take no place.
+    /// Counts `bytes` of a reply that wait for the client to read them. If the bound is exceeded, the connections that
+    /// hold the most are closed. Returns `None` for a small reply, which is not counted.
     pub fn waits(&self, bytes: usize) -> Option<Held> {
         (bytes >= SMALL_BYTES).then(|| {
-            let (_, taken) = self.0.add(What::Answers, bytes);
+            let Usage { taken, .. } = self.0.add(What::Answers, bytes);
             let max = self.0.loads.bound(What::Answers).max;
             if taken > max {
                 self.0.loads.cut_heaviest(What::Answers, 0, |staying| staying <= max);
@@ -308,7 +339,7 @@ impl Opened {
     }
 }
 
-/// What a connection holds of a bound; given back when dropped.
+/// A permit for a part of a bound. Dropping it releases that part.
 #[derive(Debug)]
 pub struct Held {
     connection: Opened,
@@ -317,7 +348,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Takes more; whether there was that much.
+    /// Grows the permit to at least `amount`, and returns whether there was room.
     pub fn grow_to(&mut self, amount: usize) -> bool {
         let more = amount.saturating_sub(self.amount);
         let has_grown = more == 0 || self.connection.0.take(self.what, more, || Need::Ordinary);
@@ -329,18 +360,19 @@ impl Held {
         self.amount
     }
 
-    /// Takes so much more; whether there was room.
+    /// Grows the permit by `more`, and returns whether there was room.
     pub fn grow_by(&mut self, more: usize) -> bool {
         self.grow_to(self.amount + more)
     }
 
-    /// Gives a part back.
+    /// Releases `less` of the permit.
     pub fn shrink_by(&mut self, less: usize) {
         self.amount -= less;
         self.connection.0.give_back(self.what, less);
     }
 
-    /// The answer to this call. Its body is counted until its client has taken it. `head` counts the request's head.
+    /// Attaches this call's permit to its response body. The body's bytes are counted until they are sent to the
+    /// client. `head` is the permit for the request's headers, and is held as long as the body.
     pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> Answer<B> {
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         Answer { body, made: self.connection.waits(bytes), call: self, _head: head }
@@ -355,7 +387,8 @@ impl Drop for Held {
     }
 }
 
-/// A copy that takes one allocation, however often it is split. A plain copy takes a second one when it is first shared.
+/// Copies a small slice. The smallest sizes take a single allocation, however often the copy is split. A plain `Bytes`
+/// copy takes a second allocation when it is first shared.
 fn copy_small(bytes: &[u8]) -> Bytes {
     match bytes.len() {
         ..=64 => Inline::<64>::copy(bytes),
@@ -364,7 +397,7 @@ fn copy_small(bytes: &[u8]) -> Bytes {
     }
 }
 
-/// Up to `N` bytes beside their reference count.
+/// Up to `N` bytes that are stored in the same allocation as their reference count.
 struct Inline<const N: usize> {
     length: usize,
     bytes: [u8; N],
@@ -384,7 +417,7 @@ impl<const N: usize> AsRef<[u8]> for Inline<N> {
     }
 }
 
-/// A piece on its way.
+/// Bytes together with the permit that counts them.
 struct Waiting {
     bytes: Bytes,
     _held: Option<Held>,
@@ -396,10 +429,10 @@ impl AsRef<[u8]> for Waiting {
     }
 }
 
-/// See [`Held::answer`].
+/// A response body whose bytes are counted against the connection. See [`Held::answer`].
 pub struct Answer<B> {
     body: B,
-    /// What was there at the beginning.
+    /// The permit for the bytes that the body already held when it was created.
     made: Option<Held>,
     call: Held,
     _head: Option<Box<Held>>,

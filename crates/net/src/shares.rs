@@ -1,25 +1,27 @@
-//! How much of a bound one connection may take, so that it leaves room for the others.
+//! Fair sharing of a bounded resource, so that one connection cannot starve the others.
 //!
-//! Owns the rule ([`may_hold`]) and a table of shares for those who have a lock already ([`Shares`]). What connections hold of
-//! memory is counted by [`crate::connection`].
+//! [`may_hold`] defines the rule: a connection may hold at most as much as it leaves free. [`Shares`] applies the rule
+//! for code that already holds a lock. [`crate::load`] applies it with atomic counters to the memory of connections.
 
-/// One part in so many of each bound is kept for [`Need::Vital`].
+/// One sixteenth of each bound is reserved for [`Need::Vital`].
 const KEPT_PART: usize = 16;
 
-/// The number of no connection: what a member does of its own accord has no share, and is bounded by what causes it.
+/// The connection number for work that a member does on its own. Such work may use the whole bound, because its sources
+/// limit it already.
 pub const NO_CONNECTION: u32 = 0;
 
-/// How much depends on a request.
+/// The priority of a request when a bound is nearly exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// A client's reads and writes.
     Ordinary,
-    /// Administration, leases and members: the last part of each bound is for them.
+    /// Requests for administration, leases and membership. They may also use the reserved part of each bound.
     Vital,
 }
 
-/// Whether a connection may hold `own` of a bound of which all connections together then hold `taken`: no more than is left
-/// free. So one connection can take half of a bound, and two that take what they get come to a third each.
+/// Returns whether a connection may hold `own` of a bound, if all connections together then hold `taken`. A connection
+/// may hold at most as much as remains free. So a single connection can take half of the bound, and two greedy
+/// connections converge to a third each.
 pub fn may_hold(own: usize, taken: usize, bound: usize, need: Need) -> bool {
     let open = match need {
         Need::Ordinary => bound - bound / KEPT_PART,
@@ -28,12 +30,13 @@ pub fn may_hold(own: usize, taken: usize, bound: usize, need: Need) -> bool {
     own <= open.saturating_sub(taken)
 }
 
-/// What is taken of a bound, by the numbers of the connections.
+/// Tracks how much of one bound each connection holds.
 #[derive(Debug)]
 pub struct Shares {
     bound: usize,
     taken: usize,
-    /// Short, since the numbers of closed connections are given again.
+    /// The amount that each connection holds, indexed by connection number. The vector stays short, because the numbers
+    /// of closed connections are reused.
     own: Vec<usize>,
 }
 
@@ -42,30 +45,34 @@ impl Shares {
         Self { bound, taken: 0, own: Vec::new() }
     }
 
-    /// Takes so much, if the connection may.
+    /// Takes `amount` for the connection. Returns false, and takes nothing, if that would exceed the connection's
+    /// share.
     pub fn take(&mut self, connection: u32, amount: usize, need: Need) -> bool {
         let at = connection as usize;
         if at >= self.own.len() {
             self.own.resize(at + 1, 0);
         }
-        let (own, taken) = (self.own[at] + amount, self.taken + amount);
+
+        let own = self.own[at] + amount;
+        let taken = self.taken + amount;
         let may = match connection {
             NO_CONNECTION => taken <= self.bound,
             _ => may_hold(own, taken, self.bound, need),
         };
         if may {
-            (self.own[at], self.taken) = (own, taken);
+            self.own[at] = own;
+            self.taken = taken;
         }
         may
     }
 
-    /// Gives back what was taken.
+    /// Releases an amount that the connection has taken.
     pub fn give_back(&mut self, connection: u32, amount: usize) {
         self.own[connection as usize] -= amount;
         self.taken -= amount;
     }
 
-    /// What all have taken.
+    /// Returns the total that all connections hold.
     #[cfg(any(test, feature = "testing"))]
     pub fn taken(&self) -> usize {
         self.taken
@@ -94,7 +101,7 @@ mod tests {
         assert_eq!(shares.taken(), 0);
     }
 
-    /// What they hold ends and is asked for again, as with commands.
+    /// The connections keep releasing and taking amounts again, as they do when their commands finish.
     #[test]
     fn greedy_connections_come_to_equal_shares() {
         const GREEDY: u32 = 9;
@@ -103,10 +110,11 @@ mod tests {
             for connection in 1..=GREEDY {
                 while shares.take(connection, 1, Need::Ordinary) {}
             }
-            // The oldest end first: they belong to everybody by what he holds.
+            // The oldest commands finish first, and most of them belong to the connection that holds the most.
             let ended = (1..=GREEDY).max_by_key(|&connection| shares.own[connection as usize]).expect("some");
             shares.give_back(ended, 1 + round % 7);
         }
+
         let fair = OPEN / (GREEDY as usize + 1);
         for held in &shares.own[1..] {
             assert!((fair * 9 / 10..=fair * 11 / 10).contains(held), "{held} of {fair}");

@@ -1,13 +1,14 @@
-//! Turns at large pieces of work on a client thread: round-robin fair queueing, connection by connection.
+//! Round-robin fair queueing of large work between the connections of a client thread.
 //!
-//! Work is counted in bytes of an answer that take as long to make. Inflating and decoding requests count, too.
+//! A client thread runs its tasks in the order in which they became ready. If thousands of range requests are ready
+//! together, and each builds its reply at once, later calls wait for seconds. So large work runs in rounds. A round
+//! ends with the reply that takes it past `ROUND_BYTES`, and all other ready tasks run before the next round starts.
 //!
-//! The clients' thread runs what is ready in the order in which it became ready. If thousands of ranges are ready together
-//! and each makes its answer at once, whoever comes behind them waits for seconds. The invariant: after [`ROUND_BYTES`] of
-//! answers, and the one that went beyond, everything else that is ready runs before the next is made.
+//! Work is measured in bytes of a reply. Decompressing and decoding a request count as the number of reply bytes that
+//! take the same time to build.
 //!
-//! While less is made, nobody waits and nothing but a count is kept. Then callers line up, each connection in a line of its
-//! own, and one task lets them in.
+//! Until a round is used up, no caller waits, and only a counter is updated. After that, callers wait in one queue per
+//! connection, and a scheduler task admits them from each queue in turn.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,28 +18,30 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use tokio::sync::oneshot;
 
-/// What is made before all others have their turn: less than a millisecond. Smaller rounds cost more than they help: each
-/// ends with a look at the sockets, and connections then have less to read and write at a time.
+/// The amount of work in one round, which takes less than a millisecond. Smaller rounds cost more than they help: each
+/// round ends with a poll of the sockets, and connections then read and write in smaller batches.
 const ROUND_BYTES: u64 = 2 << 20;
 
-/// A smaller answer costs less than the call that asks for it.
+/// Size from which work counts as large. Smaller work costs less than the fixed overhead of its call.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 thread_local! {
     static TURNS: Arc<Turns> = Arc::default();
 }
 
-/// Whether large work has to wait on this thread.
+/// Returns whether large work has to wait for a turn on this thread.
 pub fn are_taken() -> bool {
     TURNS.with(|turns| turns.are_taken())
 }
 
-/// Returns when a connection may do work that may be large. The caller tells [`made`] of it before it waits for anything.
+/// Waits until the connection may do work that can be large. The caller must report the work to [`made`] before its
+/// next `await`.
 pub fn next(connection: u32) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next(connection))
 }
 
-/// As [`next`], for a further piece of a message that cannot be sent without it.
+/// Like [`next`], but for one piece of a long reply. If the reply `is_begun`, the piece goes to the front of its
+/// connection's queue, because the client cannot use the reply until it is complete.
 pub fn next_piece(connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next_in_line(connection, is_begun))
 }
@@ -48,31 +51,34 @@ pub fn made(bytes: u64) {
     TURNS.with(|turns| turns.made(bytes));
 }
 
-/// Who waits for a turn.
+/// The scheduler state of one thread.
 #[derive(Debug, Default)]
 struct Turns {
-    /// Bytes of answers that were made since nobody waited.
+    /// Work that was done since the scheduler last found all queues empty, in bytes.
     made: AtomicU64,
     lines: Mutex<Lines>,
 }
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// Callers by the number of their connection. No more than there are calls, and none of them is empty.
+    /// The queues of waiting callers, by connection number. No queue is empty. The bound on calls limits their total
+    /// length.
     waiting: BTreeMap<u32, VecDeque<oneshot::Sender<()>>>,
     /// The connection that had the last turn.
     last: u32,
-    /// Whether a task lets them in.
+    /// Whether the scheduler task is running.
     is_served: bool,
 }
 
 impl Lines {
-    /// The first caller of the connection behind the last one's.
+    /// Removes and returns the first caller of the next connection in round-robin order.
     fn next(&mut self) -> Option<oneshot::Sender<()>> {
-        let behind = self.waiting.range((Excluded(self.last), Unbounded)).next();
-        self.last = *behind.or_else(|| self.waiting.first_key_value())?.0;
+        let after_last = self.waiting.range((Excluded(self.last), Unbounded)).next();
+        self.last = *after_last.or_else(|| self.waiting.first_key_value())?.0;
+
         let line = self.waiting.get_mut(&self.last)?;
         let caller = line.pop_front();
+        debug_assert!(caller.is_some(), "empty queues are removed");
         if line.is_empty() {
             self.waiting.remove(&self.last);
         }
@@ -89,12 +95,13 @@ impl Turns {
         self.next_in_line(connection, false)
     }
 
-    /// What is begun takes memory: its rest comes before what the same connection has not begun.
+    /// Waits for a turn. A reply that is already begun holds memory, so it goes before the new work of the same
+    /// connection.
     fn next_in_line(self: &Arc<Self>, connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
         let turn = self.are_taken().then(|| self.line_up(connection, is_begun));
         async move {
             if let Some(turn) = turn {
-                // The task that lets callers in ends with the process only.
+                // This fails only if the scheduler task is dropped, which happens only when the process exits.
                 let _ = turn.await;
             }
         }
@@ -104,6 +111,7 @@ impl Turns {
         self.made.fetch_add(bytes, Relaxed);
     }
 
+    /// Queues a caller, and starts the scheduler task if it is not running.
     fn line_up(self: &Arc<Self>, connection: u32, is_begun: bool) -> oneshot::Receiver<()> {
         let (caller, turn) = oneshot::channel();
         let mut lines = self.lines.lock();
@@ -113,46 +121,50 @@ impl Turns {
         } else {
             line.push_back(caller);
         }
+
         if !std::mem::replace(&mut lines.is_served, true) {
             tokio::spawn(self.clone().serve());
         }
         turn
     }
 
+    /// Runs the scheduler task, which admits callers round by round until all queues are empty.
     async fn serve(self: Arc<Self>) {
         loop {
-            // Behind all that is ready, and what the sockets have brought meanwhile.
+            // Let all ready tasks run first, including those that new data on the sockets wakes.
             tokio::task::yield_now().await;
+
             let before = self.made.load(Relaxed);
             while self.made.load(Relaxed) - before < ROUND_BYTES {
                 if !self.let_one_in() {
                     return;
                 }
-                behind_the_woken().await;
+                yield_to_woken().await;
             }
         }
     }
 
-    /// Whether somebody waited.
+    /// Wakes the next waiting caller. If there is none, resets the scheduler and returns false.
     fn let_one_in(&self) -> bool {
         let mut lines = self.lines.lock();
         while let Some(caller) = lines.next() {
-            // Whoever has gone needs no turn.
+            // Skip callers that have stopped waiting.
             if caller.send(()).is_ok() {
                 return true;
             }
         }
+
         lines.is_served = false;
         self.made.store(0, Relaxed);
         false
     }
 }
 
-/// Lets those run who were woken before, without a look at the sockets.
-async fn behind_the_woken() {
-    let mut is_behind = false;
+/// Yields to the tasks that are already woken. Unlike `yield_now`, it does not wait for a poll of the sockets.
+async fn yield_to_woken() {
+    let mut has_yielded = false;
     std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut is_behind, true) {
+        if std::mem::replace(&mut has_yielded, true) {
             return Poll::Ready(());
         }
         cx.waker().wake_by_ref();
@@ -169,8 +181,9 @@ mod tests {
 
     const ANSWER_BYTES: u64 = ROUND_BYTES / 4 * 3;
 
-    /// Callers of these connections make an answer each, all ready at the same time. Whose was made when, and how many were
-    /// made at the most while somebody else waited for the thread.
+    /// Starts one caller for each element of `connections`, all ready at once, and each builds one reply. Returns the
+    /// connections in the order in which they were served, and the largest number of replies that were built while
+    /// another task waited for the thread.
     async fn make(turns: &Arc<Turns>, connections: &[u32]) -> (Vec<u32>, usize) {
         let made = Arc::<Mutex<Vec<u32>>>::default();
         for &connection in connections {
@@ -181,6 +194,7 @@ mod tests {
                 turns.made(ANSWER_BYTES);
             });
         }
+
         let (mut seen, mut most) = (0, 0);
         while seen < connections.len() {
             tokio::task::yield_now().await;
@@ -191,7 +205,8 @@ mod tests {
         (std::mem::take(&mut *made.lock()), most)
     }
 
-    /// A thread that makes all large answers of one client in a row blocks every other call for seconds.
+    /// Without rounds, a thread would build all large replies of one client in a row, and block other calls for
+    /// seconds.
     #[tokio::test]
     async fn others_run_after_each_round() {
         let (made, most) = make(&Arc::default(), &[1; 1_000]).await;
@@ -205,19 +220,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_while_little_is_made() {
+    async fn no_caller_waits_until_a_round_is_used_up() {
         let turns = Arc::<Turns>::default();
         for _ in 0..2 {
             assert!(turns.next(1).now_or_never().is_some());
             turns.made(ROUND_BYTES / 2);
         }
         assert!(turns.next(1).now_or_never().is_none(), "a round is made");
+
         let mut gone = Box::pin(turns.next(1));
         assert!(gone.as_mut().now_or_never().is_none());
         drop(gone);
         let mut waiting = pin!(turns.next(1));
         assert!(waiting.as_mut().now_or_never().is_none());
         waiting.await;
+
         while turns.lines.lock().is_served {
             tokio::task::yield_now().await;
         }

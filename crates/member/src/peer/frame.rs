@@ -1,49 +1,50 @@
-//! Frames between members: length, checksum, bytes. Length first checked, then room made, so that garbage costs nothing.
+//! The framing of messages between members. A frame consists of a length, a checksum and the payload. The reader checks
+//! the length before it allocates memory, so a garbage length costs no memory.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_proto::shape::NoMessage;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-/// Bytes before each frame's own: u32 length, u32 CRC-32C, both big-endian.
+/// Size of a frame's header: a u32 length and a u32 CRC-32C, both big-endian.
 pub(super) const HEADER_BYTES: usize = 8;
-/// Room made at a time while a frame arrives, bytes.
+/// Buffer space that is reserved for each read, in bytes.
 const READ_BYTES: usize = 64 << 10;
 
-/// Why a connection is closed.
+/// The reason why a frame could not be read. The connection is then closed.
 #[derive(Debug, Error)]
 pub(super) enum FrameError {
     /// The connection broke or ended inside a frame.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// Longer than any frame may be.
+    /// The frame exceeds the maximum length.
     #[error("a frame of {length} bytes; at most {length_max} are allowed")]
     TooLong {
-        /// What its header says.
+        /// The length in the frame's header.
         length: usize,
-        /// The bound.
+        /// The maximum length.
         length_max: usize,
     },
-    /// Not the bytes that were sent.
+    /// The payload does not match its checksum.
     #[error("a frame with a wrong checksum")]
     Checksum,
-    /// Not a message.
+    /// The payload is not a valid message.
     #[error("a frame that is no message: {0}")]
     Message(#[from] NoMessage),
 }
 
-/// What comes before a payload with that checksum.
+/// Returns the frame header for a payload with the given checksum.
 pub(super) fn header(payload: &[u8], checksum: u32) -> [u8; HEADER_BYTES] {
     let length = u32::try_from(payload.len()).expect("frames are bounded far below 4 GiB");
     (u64::from(length) << 32 | u64::from(checksum)).to_be_bytes()
 }
 
-/// A payload with its header.
+/// Returns the frame for a payload.
 pub(super) fn frame(payload: &[u8]) -> Bytes {
     [&header(payload, crc32c::crc32c(payload)), payload].concat().into()
 }
 
-/// A message with its header, encoded once.
+/// Encodes a message directly into a frame, without an intermediate copy.
 pub(super) fn frame_message(message: &impl prost::Message) -> Bytes {
     let mut framed = BytesMut::with_capacity(HEADER_BYTES + message.encoded_len());
     framed.put_bytes(0, HEADER_BYTES);
@@ -53,59 +54,68 @@ pub(super) fn frame_message(message: &impl prost::Message) -> Bytes {
     framed.freeze()
 }
 
-/// Cuts arriving bytes into frames.
+/// A decoded frame header.
+struct Header {
+    /// Length of the payload, in bytes.
+    length: usize,
+    /// CRC-32C of the payload.
+    checksum: u32,
+}
+
+/// Splits an incoming byte stream into frames.
 pub(super) struct FrameReader {
     buffer: BytesMut,
     length_max: usize,
 }
 
 impl FrameReader {
-    /// `begun`: what was read from the connection already.
+    /// Creates a reader. `begun` holds the bytes that were already read from the connection.
     pub(super) fn new(begun: &[u8], length_max: usize) -> Self {
         Self { buffer: BytesMut::from(begun), length_max }
     }
 
-    /// The next frame's payload; `None` when the connection ended between frames. Cancel-safe.
+    /// Returns the next frame's payload, or `None` if the connection ended between frames. Cancel-safe.
     pub(super) async fn next(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<Option<Bytes>, FrameError> {
-        let Some((length, checksum)) = self.arrive(from, 0).await? else { return Ok(None) };
-        // A copy: what is decoded from it lives as long as the log's entries do, and must not hold the read buffer alive.
+        let Some(Header { length, checksum }) = self.arrive(from, 0).await? else { return Ok(None) };
+        // Copy the payload. Log entries that are decoded from it live long, and must not keep the read buffer alive.
         let payload = Bytes::copy_from_slice(&self.buffer[..length]);
         self.buffer.advance(length);
         if crc32c::crc32c(&payload) == checksum { Ok(Some(payload)) } else { Err(FrameError::Checksum) }
     }
 
-    /// The same for what brings checksums of its own and is soon gone: neither checked nor copied. `length_max`: that of such a
-    /// payload, for which room is made at once.
+    /// Like [`Self::next`], but neither verifies nor copies the payload. This is for pieces of a snapshot, which have
+    /// checksums of their own and are dropped soon. `length_max` is the largest expected payload, for which space is
+    /// reserved at once.
     pub(super) async fn next_piece(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         length_max: usize,
     ) -> Result<Option<Bytes>, FrameError> {
-        let Some((length, _)) = self.arrive(from, length_max).await? else { return Ok(None) };
+        let Some(Header { length, .. }) = self.arrive(from, length_max).await? else { return Ok(None) };
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
-    /// Reads until a whole payload is there, and takes its header off: length and checksum. `room`: what is expected, bytes.
-    async fn arrive(
-        &mut self,
-        from: &mut (impl AsyncRead + Unpin),
-        room: usize,
-    ) -> Result<Option<(usize, u32)>, FrameError> {
+    /// Reads until the buffer holds a whole frame, then removes and returns the frame's header. `room` is the expected
+    /// size of the payload, or 0 to read in steps of [`READ_BYTES`].
+    async fn arrive(&mut self, from: &mut (impl AsyncRead + Unpin), room: usize) -> Result<Option<Header>, FrameError> {
         loop {
             if let Some(header) = self.take_header()? {
                 return Ok(Some(header));
             }
+
             let read = if room == 0 {
                 self.buffer.reserve(READ_BYTES);
                 from.read_buf(&mut self.buffer).await?
             } else {
-                // No further than to the next frame's header: what of that frame came now would have to be moved once there is room for it.
+                // Read no further than the next frame's header. Any bytes of the next payload would have to be moved
+                // when space is reserved for that payload.
                 let header = self.buffer.first_chunk::<HEADER_BYTES>();
                 let length = header.map_or(room, |header| (&header[..]).get_u32() as usize);
                 let missing = 2 * HEADER_BYTES + length - self.buffer.len();
                 self.buffer.reserve(missing);
                 from.read_buf(&mut (&mut self.buffer).limit(missing)).await?
             };
+
             if read == 0 {
                 return if self.buffer.is_empty() {
                     Ok(None)
@@ -116,7 +126,8 @@ impl FrameReader {
         }
     }
 
-    fn take_header(&mut self) -> Result<Option<(usize, u32)>, FrameError> {
+    /// Removes and returns the next header if its whole frame is buffered. An excessive length fails at once.
+    fn take_header(&mut self) -> Result<Option<Header>, FrameError> {
         let Some(header) = self.buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let mut header = &header[..];
         let length = header.get_u32() as usize;
@@ -128,7 +139,7 @@ impl FrameReader {
             return Ok(None);
         }
         self.buffer.advance(HEADER_BYTES);
-        Ok(Some((length, checksum)))
+        Ok(Some(Header { length, checksum }))
     }
 }
 

@@ -1,8 +1,11 @@
-//! One connection over which frames go to a peer, with its bounded queue.
+//! A lane is one connection over which frames go to a peer, together with its bounded queue.
 //!
-//! At the end of its turn the node writes as much of the queue as the socket takes at once; a task writes the rest.
-//! Invariants: bytes leave in the order of the queue, by one writer at a time (`is_task_writing`, and the lock). A connection that
-//! carries nothing ends, even if TCP finds it healthy, as it does behind a proxy.
+//! At the end of a turn the node writes as much of the queue as the socket accepts without blocking. A background task
+//! writes the rest. The lock and `is_task_writing` ensure that only one of them writes at a time, so bytes leave in
+//! queue order.
+//!
+//! The receiver confirms incoming bytes with periodic receipts. Without receipts the sender closes the connection, even
+//! if TCP reports no error, as can happen when a proxy is in between.
 
 use super::queue::{Queue, Queued};
 use super::writer::{Writer, write_joined};
@@ -22,19 +25,21 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
-/// Messages that wait in one lane at the most.
+/// Maximum number of messages in a lane's queue.
 pub(super) const QUEUE_FRAMES_MAX: usize = 8_192;
-/// Bytes that wait in one lane at the most, unless one message alone is longer.
+/// Maximum number of bytes in a lane's queue. A single message may be longer.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The node's thread writes a queue of up to this length itself: copying more would take it too long.
+/// The node writes a queue of up to this many bytes directly. Copying more would delay its turn too long.
 const DIRECT_BYTES_MAX: usize = 64 << 10;
 
-/// The byte by which a receiver says that bytes arrive, and how often it does at the most.
+/// The byte with which a receiver confirms that data arrives.
 const RECEIPT: u8 = 1;
+/// Minimum interval between two receipts.
 const RECEIPT_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many intervals without a receipt the sender writes an empty message, to get one.
+/// After this many intervals without a receipt, the sender writes an empty message to provoke a receipt.
 const QUIET_INTERVALS: u32 = 2;
-/// After so many it gives the connection up (etcd's five seconds).
+/// After more than this many intervals without a receipt, the sender closes the connection. This matches etcd's five
+/// seconds.
 const DEAD_INTERVALS: u32 = 5;
 
 /// Whether the receiver writes receipts. Releases up to 0.2.0 neither write nor expect them.
@@ -48,13 +53,13 @@ pub(super) enum Receipts {
 struct State {
     queue: Queue,
     is_open: bool,
-    /// The connection while it is open; none for an encrypted one, which only the task writes to.
+    /// The open connection, if it is plain TCP. It is `None` for TLS and Unix sockets, to which only the task writes.
     stream: Option<Arc<TcpStream>>,
-    /// The task has taken messages out of the queue and not written them all.
+    /// Whether the task has taken messages from the queue and has not finished writing them.
     is_task_writing: bool,
 }
 
-/// The sending side.
+/// The sending side of a lane.
 pub(super) struct Lane {
     state: Mutex<State>,
     queued: Notify,
@@ -66,44 +71,47 @@ impl Lane {
         Self { state: Mutex::default(), queued: Notify::new(), counters }
     }
 
-    /// Whether it has a connection.
+    /// Returns whether the lane has a connection.
     pub(super) fn is_open(&self) -> bool {
         self.state.lock().is_open
     }
 
-    /// Queues a message, which leaves with the next [`Self::flush`]; see [`Queue::push`].
+    /// Queues a message for the next [`Self::flush`]. See [`Queue::push`] for the result.
     pub(super) fn push(&self, queued: Queued) -> Result<u64, Queued> {
         self.state.lock().queue.push(queued, QUEUE_FRAMES_MAX, QUEUE_BYTES_MAX)
     }
 
-    /// Empties the queue.
+    /// Removes and returns all queued messages.
     pub(super) fn take_unsent(&self) -> VecDeque<Queued> {
         self.state.lock().queue.take()
     }
 
-    /// Writes what waits, as far as the socket takes it at once, and leaves the rest to the task. Never waits.
+    /// Writes as much of the queue as the socket accepts at once, and leaves the rest to the task. Never blocks.
     pub(super) fn flush(&self) {
         let mut state = self.state.lock();
         if state.queue.frames.is_empty() || state.is_task_writing {
-            // A task that writes looks again before it stops.
+            // The task checks the queue again before it sleeps.
             return;
         }
+
         if let Some(stream) = &state.stream
             && state.queue.bytes <= DIRECT_BYTES_MAX
-            // An error shows again to the task, which knows what to do about it.
+            // An error is ignored here. The task gets the same error and handles it.
             && let Ok(written) = stream.try_write(&state.queue.joined())
         {
             state.queue.advance(written);
             self.counters.sent_bytes.add(written as u64);
         }
+
         if !state.queue.frames.is_empty() {
             self.queued.notify_one();
         }
     }
 
-    /// Empties the queue into a connection until it breaks. Returns why, and the messages that were taken but not begun.
+    /// Writes queued messages to a connection until it breaks. Returns the error, and the messages that were taken from
+    /// the queue but of which no byte was written.
     pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> (io::Error, VecDeque<Queued>) {
-        // Also when this future is dropped.
+        // The guard also closes the lane when this future is dropped.
         let _close = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
             (state.is_open, state.stream, state.is_task_writing) = (false, None, false);
@@ -157,10 +165,11 @@ impl Lane {
         }
     }
 
-    /// Returns when the connection ends, or the receipts stay away. Counts intervals rather than time, so that a pause of this
-    /// process does not look like silence of the other.
+    /// Reads receipts, and returns when the connection ends or the receipts stop. It counts intervals instead of
+    /// elapsed time, so that a pause of this process is not mistaken for a silent peer.
     async fn listen(&self, mut from: impl AsyncRead + Unpin, receipts: Receipts) -> io::Error {
-        let (mut silent_intervals, mut bytes) = (0, [0; 16]);
+        let mut silent_intervals = 0;
+        let mut bytes = [0; 16];
         while silent_intervals <= DEAD_INTERVALS {
             tokio::select! {
                 read = from.read(&mut bytes) => match read {
@@ -170,7 +179,8 @@ impl Lane {
                 },
                 () = beat::next(RECEIPT_INTERVAL), if receipts == Receipts::Yes => silent_intervals += 1,
             }
-            // A full queue has enough to send.
+
+            // Provoke a receipt with an empty message. If the queue is full, its messages serve the same purpose.
             if silent_intervals >= QUIET_INTERVALS && self.push(Queued::new(&PeerMessage::default())).is_ok() {
                 self.flush();
             }
@@ -179,7 +189,7 @@ impl Lane {
     }
 }
 
-/// Reads from a socket that the node's thread writes to as well.
+/// Reads from a socket through a shared reference, because the node also writes to it.
 struct SharedReader<'a>(&'a TcpStream);
 
 impl AsyncRead for SharedReader<'_> {
@@ -194,10 +204,10 @@ impl AsyncRead for SharedReader<'_> {
     }
 }
 
-/// The receiving side: a connection that writes a receipt while it is read, also in the middle of a long frame.
+/// The receiving side of a lane. It writes periodic receipts while bytes arrive, even in the middle of a long frame.
 pub(super) struct Receiving {
     stream: Stream,
-    /// When the next receipt is due; `None`: the sender expects none.
+    /// When the next receipt is due, or `None` if the sender expects no receipts.
     receipt_due: Option<Instant>,
 }
 
@@ -215,7 +225,8 @@ impl AsyncRead for Receiving {
         let now = Instant::now();
         if receipt_due.is_some_and(|due| due <= now) {
             *receipt_due = Some(now + RECEIPT_INTERVAL);
-            // A receipt that cannot be written is left out: the sender then replaces the connection, as it should.
+            // A receipt that cannot be written is skipped. If that persists, the connection is unusable, and the sender
+            // rightly replaces it.
             let _ = Pin::new(&mut *stream).poll_write(cx, &[RECEIPT]);
             let _ = Pin::new(&mut *stream).poll_flush(cx);
         }

@@ -1,9 +1,12 @@
-//! The way to one peer: a task that keeps two connections open, one for the log and one for everything small.
+//! The link to one peer. A task keeps two outgoing connections open: the main lane for log entries and other bulk data,
+//! and the control lane for small messages.
 //!
-//! Heartbeats, votes, reads and renewals take the control lane, so that they do not wait behind entries on a slow line. Without it
-//! they take the main lane. When a queue is full, the oldest messages that their senders repeat go. Forwarded commands that never left
-//! come back to the node as rejected, so that it may send them elsewhere at once; what a broken connection may have delivered never
-//! does.
+//! Heartbeats, votes, reads and lease renewals use the control lane, so that large entries on a slow network do not
+//! delay them. They fall back to the main lane while the control lane is closed. A full queue drops the oldest messages
+//! that their senders will repeat.
+//!
+//! Forwarded commands that were never written are returned to the node as rejected, so that it can send them elsewhere
+//! at once. Commands that a broken connection may have delivered are never returned.
 
 use super::clock::{self, ClockWatch, Reading, Word};
 use super::config::PeerConfig;
@@ -32,74 +35,77 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-/// Pause between attempts, at first: a process that dies closes its connections a moment before its listener.
+/// First pause between connection attempts. It is short because a dying process closes its connections just before its
+/// listener, and a quick retry detects that the process is gone.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
-/// Pause between attempts, at the most.
+/// Longest pause between connection attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// How long this process is told that another one is this member before it ends: after a power loss its own former connections may
-/// seem to stand for some seconds.
+/// This process exits when a peer has reported for this long that another process runs as this member. The delay is
+/// needed because, after a power loss, this member's old connections can seem alive for some seconds.
 const DOUBLED_MAX: Duration = Duration::from_secs(10);
-/// How often the way to the peer and back is measured.
+/// Interval between the probes that measure the round-trip time to the peer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
-/// The same until the first answer, for so many probes at the most: older releases do not tell their time.
+/// Interval between probes until the peer has reported its clock.
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of probes at the short interval. Older releases never report their clock.
 const FIRST_PROBES_MAX: u64 = 20;
 
-/// How long a peer may be unreachable before that is told, and how often it is told again.
-const UNREACHABLE_PATIENCE: Duration = Duration::from_secs(5);
+/// How long a peer may be unreachable before the first warning is logged.
+const UNREACHABLE_DELAY: Duration = Duration::from_secs(5);
+/// Interval at which the warning about an unreachable peer is repeated.
 const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(30);
-/// How often it is told that messages are dropped, at the most.
-const DROPS_TOLD_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between warnings about dropped messages.
+const DROP_WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct State {
     addresses: Addresses<Address>,
-    /// Attempts to connect that failed.
+    /// Number of failed connection attempts. It decides which address is tried first.
     failures: usize,
-    /// There was a connection, of either direction, since the peer was last seen gone.
+    /// Whether a connection existed, in either direction, since the peer was last reported as gone.
     was_connected: bool,
-    /// Since when the connection to the peer stands; `None`: it does not.
+    /// When the main connection to the peer was established, or `None` if it is closed.
     active_since: Option<Instant>,
-    /// The release that the peer named on that connection.
+    /// The release that the peer reported on the main connection.
     release: Option<Release>,
-    /// When a probe or its answer came last, or a connection.
+    /// When the last probe, probe reply or new connection arrived from the peer.
     heard: Option<Instant>,
-    /// What the peer's clock showed last.
+    /// The latest reading of the peer's wall clock.
     clock: Option<Reading>,
 }
 
 /// How the peer's messages reach this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Incoming {
-    /// Not at all.
+    /// The peer has no connection to this member.
     #[default]
     Nowhere,
-    /// Over a connection that the peer opened.
+    /// Messages arrive over a connection that the peer opened.
     Direct,
-    /// Over one that this member opened for it.
+    /// Messages arrive over a reverse connection, which this member opened for the peer.
     Reverse,
 }
 
-/// Which connections stand.
+/// Which connections between this member and the peer are open.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ways {
-    /// The one over which this member sends.
+    /// Whether the main connection on which this member sends is open.
     is_connected: bool,
     incoming: Incoming,
-    /// The peer's control connections that are read here.
+    /// Number of open control connections from the peer.
     controls: usize,
-    /// Counts the connections over which the peer's messages came.
+    /// Sequence number of the peer's latest incoming main connection.
     number: u64,
 }
 
 impl Ways {
-    /// Whether the peer is there, but does not connect by itself.
+    /// Returns whether the peer is reachable but has no direct connection to this member.
     pub(super) fn needs_reverse(&self) -> bool {
         self.is_connected && self.incoming != Incoming::Direct
     }
 }
 
-/// One peer, as the rest of the transport sees it.
+/// The connections, queues and state for one peer.
 pub struct Link {
     peer: u64,
     mailbox: Arc<Mailbox>,
@@ -108,15 +114,16 @@ pub struct Link {
     main: Lane,
     control: Lane,
     cluster_clock: Arc<ClusterClock>,
-    probe: Notify,
+    /// Wakes the link's task to check at once whether the peer accepts connections.
+    recheck: Notify,
     ways: watch::Sender<Ways>,
-    /// Connections that the peer opened for this member.
+    /// Idle reverse connections that the peer opened for this member to use.
     offers: Offers,
-    /// What probes count their time from.
+    /// The origin of the timestamps in probes.
     begun: Instant,
     clock: Mutex<ClockWatch>,
-    /// When it was last told that messages were dropped.
-    drops_told: Mutex<Reminder>,
+    /// Rate-limits the warning about dropped messages.
+    drop_warnings: Mutex<Reminder>,
 }
 
 impl Link {
@@ -136,36 +143,36 @@ impl Link {
             cluster_clock,
             counters,
             state: Mutex::new(state),
-            probe: Notify::new(),
+            recheck: Notify::new(),
             ways: watch::Sender::default(),
             offers: Offers::default(),
             begun: Instant::now(),
             clock: Mutex::default(),
-            drops_told: Mutex::new(Reminder::new(Duration::ZERO, DROPS_TOLD_INTERVAL)),
+            drop_warnings: Mutex::new(Reminder::new(Duration::ZERO, DROP_WARNING_INTERVAL)),
         }
     }
 
-    /// Its id.
+    /// Returns the peer's member id.
     pub(super) fn peer(&self) -> u64 {
         self.peer
     }
 
-    /// Which connections stand, and changes of that.
+    /// Subscribes to the state of the connections to and from the peer.
     pub(super) fn ways(&self) -> watch::Receiver<Ways> {
         self.ways.subscribe()
     }
 
-    /// Connections that the peer opened for this member.
+    /// Returns the idle reverse connections that the peer opened for this member to use.
     pub(super) fn offers(&self) -> &Offers {
         &self.offers
     }
 
-    /// What is counted of the traffic with this peer.
+    /// Returns the metrics of the traffic with this peer.
     pub fn counters(&self) -> &PeerCounters {
         &self.counters
     }
 
-    /// Puts a message into the queue; it leaves with the next [`Self::flush`]. Answers its length.
+    /// Queues a message for the next [`Self::flush`], and returns the size of its frame in bytes.
     pub fn send(&self, message: &PeerMessage) -> usize {
         let queued = Queued::new(message);
         let bytes = queued.framed.len();
@@ -174,7 +181,7 @@ impl Link {
             Ok(0) => {}
             Ok(dropped) => {
                 self.counters.sent_failures.add(dropped);
-                if self.drops_told.lock().is_due(Instant::now()) {
+                if self.drop_warnings.lock().is_due(Instant::now()) {
                     tracing::warn!(
                         "remote-peer-id" = format!("{:x}", self.peer),
                         "dropped internal Raft message since sending buffer is full (overloaded network)"
@@ -186,18 +193,19 @@ impl Link {
         bytes
     }
 
-    /// Lets go what was queued. Never waits.
+    /// Starts to send the queued messages of both lanes. Never blocks.
     pub fn flush(&self) {
         self.main.flush();
         self.control.flush();
     }
 
-    /// Sends probes, whose answers tell how long the way takes. Runs until it is dropped.
+    /// Sends periodic probes to measure the round-trip time. Runs until the future is dropped.
     async fn measure(&self) {
         for number in 1u64.. {
             let sent_microseconds = u64::try_from(self.begun.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.send_probe(PeerProbe { sent_microseconds, ..PeerProbe::default() });
-            // The peer may not have connected yet, and then its answer is lost.
+            // Repeat the first probes quickly. The peer's reply is lost if the peer has not connected to this member
+            // yet.
             let is_early = number < FIRST_PROBES_MAX && self.state.lock().clock.is_none();
             sleep(if is_early { FIRST_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
         }
@@ -208,7 +216,8 @@ impl Link {
         self.flush();
     }
 
-    /// A probe arrived: the peer's is answered, the answer to our own is counted.
+    /// Handles an incoming probe. A request from the peer gets a reply. A reply updates the round-trip time and the
+    /// clock readings.
     pub fn probed(&self, probe: PeerProbe) {
         self.state.lock().heard = Some(Instant::now());
         if !probe.is_answer {
@@ -238,9 +247,10 @@ impl Link {
         self.state.lock().clock = Some(Reading::new(shown_microseconds, took, Instant::now()));
         let ahead = clock::ahead_microseconds(shown_microseconds, clock::now_microseconds(), took);
         self.counters.clock_ahead_microseconds.set(ahead);
+
         let peer = format!("{:x}", self.peer);
         match self.clock.lock().measured(ahead, took, Instant::now()) {
-            // In etcd's words, which alerts look for.
+            // This is etcd's message, which alert rules match.
             Some(Word::Differs(difference)) => tracing::warn!(
                 "remote-peer-id" = peer,
                 "clock-drift" = duration_text(difference),
@@ -252,7 +262,7 @@ impl Link {
         }
     }
 
-    /// Tells the node of forwarded commands that never left.
+    /// Counts unsent messages as failures, and returns the forwarded commands among them to the node as rejected.
     fn give_back(&self, unsent: impl IntoIterator<Item = Queued>) {
         for queued in unsent {
             self.counters.sent_failures.increment();
@@ -263,43 +273,46 @@ impl Link {
         }
     }
 
-    /// Where the peer is reached.
+    /// Returns the peer's addresses in the order in which to try them.
     pub fn addresses(&self) -> Vec<Address> {
         let state = self.state.lock();
         state.addresses.in_order(state.failures)
     }
 
-    /// Since when the connection to the peer stands; `None`: it does not.
+    /// Returns when the main connection to the peer was established, or `None` if it is closed.
     pub fn active_since(&self) -> Option<Instant> {
         self.state.lock().active_since
     }
 
-    /// The peer's release; `None`: it is not connected.
+    /// Returns the peer's release, or `None` if the peer is not connected.
     pub fn release(&self) -> Option<Release> {
         self.state.lock().release.clone()
     }
 
-    /// What the peer's wall clock shows, ns since 1970; `None`: it did not say, or is not connected.
+    /// Returns the peer's estimated wall-clock time in ns since 1970, or `None` if the peer is not connected or has not
+    /// reported its clock.
     pub fn clock_ns(&self, now: Instant) -> Option<i64> {
         let state = self.state.lock();
         state.active_since.and(state.clock).map(|reading| reading.unix_ns(now))
     }
 
-    /// The peer moved.
+    /// Sets the peer's addresses from the member table.
     pub fn set_addresses(&self, addresses: Vec<Address>) {
         self.state.lock().addresses.set(addresses);
     }
 
-    /// The peer says where it is reached: it may have moved while this member was away.
+    /// Records the addresses that the peer itself reports. The peer may have moved while this member was down, so the
+    /// member table may be outdated.
     pub fn hear_addresses(&self, addresses: Vec<Address>) {
         self.state.lock().addresses.hear(addresses);
     }
 
-    /// The peer's messages come over a new connection. Answers its number.
+    /// Records a new incoming main connection from the peer. Returns its number, for [`Self::incoming_lost`].
     pub fn incoming_opened(&self, incoming: Incoming) -> u64 {
         let mut state = self.state.lock();
         (state.was_connected, state.heard) = (true, Some(Instant::now()));
         drop(state);
+
         let mut opened = 0;
         self.ways.send_modify(|ways| {
             opened = ways.number + 1;
@@ -309,17 +322,20 @@ impl Link {
         opened
     }
 
-    /// The peer is there, or was a moment ago: no reason to wait for the next attempt to connect.
+    /// Makes the link's task try to connect at once, without waiting for its backoff. This is called when a connection
+    /// from the peer opens or closes.
     pub(super) fn look(&self) {
-        self.probe.notify_one();
+        self.recheck.notify_one();
     }
 
-    /// Whether the peer's connection to us is more than a remainder: over one that stands probes come at intervals.
+    /// Returns whether the peer was heard recently. A live connection carries regular probes, so a silent connection is
+    /// stale even if it is still open.
     pub fn was_heard_lately(&self) -> bool {
         self.state.lock().heard.is_some_and(|heard| heard.elapsed() < PROBE_INTERVAL * 3 / 2)
     }
 
-    /// The peer's connection of this number ended: see at once whether the peer is still there.
+    /// Records that the incoming connection with this number has closed, and triggers a check whether the peer is still
+    /// running.
     pub fn incoming_lost(&self, number: u64) {
         self.ways.send_if_modified(|ways| {
             let is_newest = ways.number == number;
@@ -331,7 +347,7 @@ impl Link {
         self.look();
     }
 
-    /// The peer's control connection is read here until the result is dropped.
+    /// Counts an incoming control connection as open until the returned guard is dropped.
     pub(super) fn control_opened(&self) -> impl Drop + use<'_> {
         self.ways.send_modify(|ways| ways.controls += 1);
         scopeguard::guard((), |()| {
@@ -340,15 +356,17 @@ impl Link {
         })
     }
 
-    /// Whether the peer is surely there, even if nobody listens at its address. Both of its connections must have ended before it
-    /// counts as gone: a last heartbeat on the other would make it the leader again.
+    /// Returns whether the peer is certainly alive, even if its address refuses connections. The peer counts as gone
+    /// only when both of its connections have closed. Otherwise a last heartbeat on the remaining connection would make
+    /// the node follow it again.
     fn is_heard(&self) -> bool {
         let Ways { incoming, controls, .. } = *self.ways.borrow();
         (incoming != Incoming::Nowhere || controls > 0) && self.was_heard_lately()
     }
 
-    /// Tells the node, once per disappearance, that nobody listens at the peer's address any more.
-    fn tell_gone(&self) {
+    /// Reports to the node that the peer's address refuses connections, unless the peer is still heard. Each
+    /// disappearance is reported only once.
+    fn report_gone(&self) {
         if self.is_heard() {
             return;
         }
@@ -358,12 +376,12 @@ impl Link {
         }
     }
 
-    /// Keeps a connection open. Runs until it is aborted.
+    /// Keeps the main lane connected, and reconnects with exponential backoff. Runs until the task is aborted.
     pub async fn run(self: Arc<Self>, route: Route, config: Arc<PeerConfig>) {
         let mut backoff = BACKOFF_MIN;
         let mut last_rejection = String::new();
         let mut doubled_since = None;
-        let mut unreachable = Reminder::new(UNREACHABLE_PATIENCE, UNREACHABLE_INTERVAL);
+        let mut unreachable = Reminder::new(UNREACHABLE_DELAY, UNREACHABLE_INTERVAL);
         loop {
             let error = match self.dial_main(&route, &config).await {
                 Ok((stream, release)) => {
@@ -376,12 +394,14 @@ impl Link {
                 }
                 Err(error) => error,
             };
+
             if unreachable.is_due(Instant::now()) {
                 let (peer, error) = (format!("{:x}", self.peer), error.to_string());
                 tracing::warn!("remote-peer-id" = peer, error, "prober detected unhealthy status");
             }
+
             match error {
-                DialError::Refused => self.tell_gone(),
+                DialError::Refused => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
@@ -413,18 +433,22 @@ impl Link {
                     );
                 }
             }
+
             self.state.lock().failures += 1;
-            // Without a connection messages only get older: raft repeats its own, and commands may find another way.
+            // Queued messages would only go stale without a connection. Raft repeats its messages, and the node can
+            // send returned commands elsewhere.
             self.give_back(self.main.take_unsent());
+
             tokio::select! {
                 () = tokio::time::sleep(backoff) => {}
-                () = self.probe.notified() => {}
+                () = self.recheck.notified() => {}
             }
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 
-    /// A connection that the peer upgraded: one to its addresses, or else one that it opened for this. `more`: see [`dial()`].
+    /// Returns an upgraded connection to the peer. It dials the peer's addresses first, and falls back to a reverse
+    /// connection that the peer opened. See [`dial()`] for `more`.
     pub(super) async fn dial(
         &self,
         path: &str,
@@ -434,22 +458,25 @@ impl Link {
     ) -> Result<Upgraded, DialError> {
         let addresses = self.addresses();
         let mut direct = pin!(dial(&addresses, path, more, route, dialer));
-        // Where packets vanish, the attempt takes long.
-        let patience = async {
+
+        // If the network drops packets, the direct attempt hangs for a long time. So after a short delay, accept a
+        // reverse connection as well.
+        let fallback = async {
             sleep(DIRECT_PATIENCE).await;
             self.offers.take().await
         };
         let (error, stream) = tokio::select! {
             result = &mut direct => match result {
-                // A peer that is there offers another one soon.
+                // The peer is alive, so it will soon offer a reverse connection.
                 Err(error) if !error.is_final() && self.is_heard() => match self.offered().await {
                     Some(stream) => (Some(error), stream),
                     None => return Err(error),
                 },
                 result => return result,
             },
-            stream = patience => (None, stream),
+            stream = fallback => (None, stream),
         };
+
         match (upgrade(stream, None, path, more, route).await, error) {
             (Ok(upgraded), error) => {
                 tracing::info!(
@@ -465,7 +492,7 @@ impl Link {
         }
     }
 
-    /// A connection that the peer opened for this member; `None` when it is gone, or opens none for a while.
+    /// Waits for a reverse connection from the peer. Returns `None` if the peer disconnects or offers none in time.
     async fn offered(&self) -> Option<Stream> {
         let mut ways = self.ways();
         tokio::select! {
@@ -475,7 +502,7 @@ impl Link {
         }
     }
 
-    /// Connects the main lane, unless the peer is too old for its cluster.
+    /// Connects the main lane. Fails if the peer's release is too old for the cluster's feature level.
     async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
         let Upgraded { stream, head, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
         let release = Release::of_head(&head);
@@ -486,14 +513,16 @@ impl Link {
         Ok((stream, release))
     }
 
-    /// Uses a connection of the main lane until it breaks.
+    /// Sends messages over a main connection until it breaks. Meanwhile it keeps the control lane connected and probes
+    /// the peer.
     async fn serve(&self, stream: Stream, release: Release, route: &Route, dialer: &TlsDialer) {
         let receipts = release.receipts();
         {
             let mut state = self.state.lock();
             (state.was_connected, state.active_since, state.release) = (true, Some(Instant::now()), Some(release));
         }
-        // etcd's words, here and where it is lost: scripts wait for them, and alerts are made of them.
+
+        // These messages, and those for a lost connection below, are etcd's. Scripts and alert rules match them.
         let peer = format!("{:x}", self.peer);
         tracing::info!("peer-id" = peer, "peer became active");
         tracing::info!("remote-peer-id" = peer, "established TCP streaming connection with remote peer");
@@ -503,7 +532,7 @@ impl Link {
         let (error, unsent) = tokio::select! {
             lost = self.main.pump(stream, receipts) => lost,
             () = self.keep_control(route, dialer), if receipts == Receipts::Yes => unreachable!("it has no end"),
-            () = self.look_for_refusal() => unreachable!("it has no end"),
+            () = self.detect_exit() => unreachable!("it has no end"),
             () = self.measure() => unreachable!("it has no end"),
         };
         self.give_back(unsent);
@@ -521,10 +550,10 @@ impl Link {
         self.mailbox.post(Input::PeerLost { peer: self.peer, refused: false });
     }
 
-    /// Keeps the control lane connected. Runs until it is dropped.
+    /// Keeps the control lane connected. Runs until the future is dropped.
     async fn keep_control(&self, route: &Route, dialer: &TlsDialer) {
         loop {
-            // Its messages are repeated by their senders, and old ones would only confuse.
+            // Drop stale control messages. Their senders repeat them.
             drop(self.control.take_unsent());
             let error = match self.dial(CONTROL_PATH, "", route, dialer).await {
                 Ok(Upgraded { stream, .. }) => self.control.pump(stream, Receipts::Yes).await.0.to_string(),
@@ -535,15 +564,17 @@ impl Link {
         }
     }
 
-    /// Whenever the peer's own connection has ended, sees whether its process is gone. Runs until it is dropped.
-    async fn look_for_refusal(&self) {
+    /// Checks whether the peer's process has exited each time that a connection from the peer closes. Runs until the
+    /// future is dropped.
+    async fn detect_exit(&self) {
         loop {
-            self.probe.notified().await;
-            // Looking takes time where packets vanish, and a peer that is heard is there.
+            self.recheck.notified().await;
+            // Skip the check if the peer is still heard, because a connection attempt is slow on a network that drops
+            // packets.
             if !self.is_heard()
                 && let Err(DialError::Refused) = connect(&self.addresses()).await
             {
-                self.tell_gone();
+                self.report_gone();
             }
         }
     }
@@ -556,7 +587,8 @@ mod tests {
     use crate::logging::{LogFormat, tests::lines};
     use quorate_proto::quoratepb::RaftMessage;
 
-    /// Alerts look for these words. In a cluster, a stalled connection may end before its queue is full, so none runs here.
+    /// Alert rules match this message. The test uses no cluster, because there a stalled connection may be closed
+    /// before its queue is full.
     #[test]
     fn a_full_queue_is_logged_in_etcds_words() {
         let link = Link::new(0xab, Vec::new(), Arc::new(Mailbox::default()), Arc::default(), Arc::default());

@@ -1,6 +1,8 @@
-//! How members talk: two connections to each peer for messages, one more for a snapshot, and a little HTTP for tools.
+//! The transport between members. A member keeps two connections to each peer for messages, and opens another for each
+//! snapshot. The peer port also answers a few HTTP requests for tools.
 //!
-//! Messages may get lost (consensus repeats them), but never arrive changed, from a stranger, or from another cluster.
+//! Messages may get lost, in which case consensus repeats them. The transport never delivers a message that is
+//! corrupted, or that comes from a non-member or from another cluster.
 
 mod accept;
 mod answers;
@@ -34,50 +36,52 @@ pub use questions::{Admission, Promotion, Services, read_question};
 pub use release::Release;
 pub use transport::Transport;
 
-/// What a connection for messages upgrades to.
+/// Name of the protocol to which an HTTP connection is upgraded to carry messages.
 pub const PROTOCOL: &str = "quorate-peer/1";
-/// Path of the connection for messages.
+/// Path of the main connection for messages.
 pub const STREAM_PATH: &str = "/quorate/stream";
-/// Path of a second one, for messages that must not wait behind the log.
+/// Path of the control connection, for messages that must not queue up after log entries.
 pub const CONTROL_PATH: &str = "/quorate/control";
 /// Path of the connection for a snapshot.
 pub const SNAPSHOT_PATH: &str = "/quorate/snapshot";
-/// Path of a connection that the asked member is to use as if it had opened it.
+/// Path of a reverse connection, which the accepting member uses as if it had opened the connection itself.
 pub const REVERSE_PATH: &str = "/quorate/reverse";
-/// Path of the question of a member without data.
+/// Path at which a member without data asks about joining the cluster.
 pub const JOIN_PATH: &str = "/quorate/join";
-/// Header: the cluster, in hex.
+/// Header with the cluster id, in hex.
 const CLUSTER_HEADER: &str = "x-cluster-id";
-/// Header: who sends, in hex.
+/// Header with the sender's member id, in hex.
 pub const FROM_HEADER: &str = "x-member-id";
-/// Header: who is meant, in hex.
+/// Header with the member id of the intended receiver, in hex.
 pub const TO_HEADER: &str = "x-to";
-/// Header: the sender's process, a number that no other one has.
+/// Header with a number that uniquely identifies the sender's process.
 pub const PROCESS_HEADER: &str = "x-process";
-/// Header of an answer: the members that connected to the answering process, hexadecimal, with commas.
+/// Response header with the ids of the members that have connected to the responding process, in hex and separated by
+/// commas.
 pub const HEARD_HEADER: &str = "x-heard";
-/// Header: where the sender is reached, comma separated.
+/// Header with the sender's peer URLs, separated by commas.
 pub const URLS_HEADER: &str = "x-peer-urls";
-/// Header of a snapshot's request and of its answer: the side that writes it knows how to leave out what the receiver has, by
-/// digests of this kind.
+/// Header of a snapshot request and its response. It announces support for skipping runs of records that the receiver
+/// already has. Its value names the digest by which the runs are compared.
 pub const RUNS_HEADER: &str = "x-known-runs";
-/// The same of whole segments, which the sender names first.
+/// Like [`RUNS_HEADER`], but announces support for skipping whole segments, which the sender lists first.
 pub const SEGMENTS_HEADER: &str = "x-known-segments";
-/// The value of both.
+/// The value of [`RUNS_HEADER`] and [`SEGMENTS_HEADER`].
 pub const RUNS_DIGEST: &str = "blake3";
-/// Header of answers, as etcd has it: the cluster, in hex.
+/// Response header with the cluster id, in hex, as etcd sends it.
 pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
-/// Header: the release of Quorate that asks or answers. An answer without it is not from Quorate.
+/// Header with the Quorate release of the sender of a request or response. A response without it is not from Quorate.
 pub const VERSION_HEADER: &str = "x-quorate-version";
-/// Header: the highest feature level that this release understands.
+/// Header with the highest feature level that the sender's release understands.
 pub const LEVEL_HEADER: &str = "x-quorate-level";
-/// Header: the fingerprint of the data that a restore or an import gave the member, in hex; 0 or absent: none is known.
+/// Header with the member's seed, in hex: the fingerprint of the data that it got from a restore or an import. If the
+/// header is 0 or absent, the seed is unknown.
 pub const SEED_HEADER: &str = "x-quorate-seed";
-/// Header of answers: the cluster's feature level.
+/// Response header with the cluster's feature level.
 pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 
 impl Transport {
-    /// A transport that knows no peer yet.
+    /// Creates a transport without peers.
     pub fn new(config: PeerConfig) -> Self {
         Self::with_offering(config, |transport, link| Box::pin(reverse::offer(transport, link)))
     }

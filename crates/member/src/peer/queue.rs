@@ -1,28 +1,29 @@
-//! Messages that wait for one peer.
+//! The bounded queue of outgoing messages for one connection to a peer. The connection itself is in `lane`.
 //!
-//! Owns their order and what goes when there is no room. Does not own the connection (`link`). Invariant: commands never go for
-//! the sake of anything else, and a frame whose beginning was written is ended first, or never.
+//! Messages leave in order. When the queue is full, it drops the oldest messages that Raft or lease replication will
+//! repeat. It never drops forwarded commands to make room for another message. A partly written frame is either
+//! completed before all others, or discarded with its connection.
 
 use super::frame;
 use bytes::{Buf, Bytes, BytesMut};
 use quorate_proto::quoratepb::{ForwardRejected, PeerMessage, peer_message};
 use std::collections::VecDeque;
 
-/// A message, framed.
+/// An outgoing message, encoded as a frame.
 pub(super) struct Queued {
     pub(super) framed: Bytes,
     pub(super) kind: QueuedKind,
 }
 
-/// What becomes of a message that cannot be sent.
+/// Decides what happens to a message that cannot be sent.
 pub(super) enum QueuedKind {
-    /// Repeated by raft, or by the replication of leases.
+    /// A message that Raft or lease replication repeats, so it may be dropped to make room.
     Raft,
-    /// Commands; this is what the node is told if they never leave.
+    /// Forwarded commands, with the rejection that the node gets if they are never sent.
     Forward(ForwardRejected),
-    /// An answer; worth keeping, but no loss.
+    /// A reply or other message that is not dropped to make room, but whose loss does no harm.
     Answer,
-    /// What is left of a frame whose beginning was written: first in the queue, and of no use to another connection.
+    /// The rest of a partly written frame. It is first in the queue, and cannot be sent on another connection.
     Remainder,
 }
 
@@ -50,7 +51,7 @@ impl Queued {
     }
 }
 
-/// What waits for one peer.
+/// The frames that wait to be sent, and their total size.
 #[derive(Default)]
 pub(super) struct Queue {
     pub(super) frames: VecDeque<Queued>,
@@ -58,7 +59,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Answers how many messages had to go for it; gives the message back when there is no room for it.
+    /// Appends a message, and returns how many older messages were dropped to make room. Returns the message as the
+    /// error if no room can be made.
     pub(super) fn push(&mut self, queued: Queued, frames_max: usize, bytes_max: usize) -> Result<u64, Queued> {
         let mut dropped_count = 0;
         while self.frames.len() >= frames_max
@@ -70,6 +72,7 @@ impl Queue {
             self.bytes -= dropped.framed.len();
             dropped_count += 1;
         }
+
         self.bytes += queued.framed.len();
         self.frames.push_back(queued);
         Ok(dropped_count)
@@ -80,7 +83,7 @@ impl Queue {
         std::mem::take(&mut self.frames)
     }
 
-    /// Forgets what a writer took: its first `written` bytes.
+    /// Removes the first `written` bytes, which the socket has accepted.
     pub(super) fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
         while written > 0
@@ -96,7 +99,7 @@ impl Queue {
         }
     }
 
-    /// The connection is gone, and with it the frame that it had begun.
+    /// Drops the rest of a partly written frame, after its connection has closed.
     pub(super) fn forget_remainder(&mut self) {
         if let Some(Queued { framed, kind: QueuedKind::Remainder }) = self.frames.front() {
             self.bytes -= framed.len();
@@ -104,7 +107,7 @@ impl Queue {
         }
     }
 
-    /// Everything that waits, as one piece.
+    /// Returns all queued frames as one contiguous buffer.
     pub(super) fn joined(&self) -> Bytes {
         if let (1, Some(only)) = (self.frames.len(), self.frames.front()) {
             return only.framed.clone();

@@ -1,4 +1,5 @@
-//! All peers together: who is a member, a link to each, and the way in for the node's messages.
+//! The set of all peers. The transport keeps a link to each member in the member table, and routes the node's outgoing
+//! messages to these links. It also holds the tasks that read the peers' connections.
 
 use super::config::PeerConfig;
 use super::dial::{OwnUrls, Route};
@@ -27,29 +28,30 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
-/// Members that this one does not know yet, at the most.
+/// Maximum number of connected peers that are not in the local member table yet.
 const REMOTES_MAX: usize = 16;
 
 struct Peer {
     link: Arc<Link>,
     _sending: Task,
-    /// What opens connections for a peer that opens none.
+    /// The task that opens reverse connections if the peer does not connect to this member.
     _offering: Task,
-    /// The task that holds the newest idle connection that the peer opened for this member; an older one ends.
+    /// The task that holds the latest idle reverse connection that the peer opened. Replacing the task closes the older
+    /// connection.
     holding: Option<Task>,
-    /// What reads the peer's connection to us; a newer connection replaces it.
+    /// The task that reads the peer's main connection. A newer connection replaces it.
     receiving: Option<Receiving>,
-    /// The same for its control connection.
+    /// The task that reads the peer's control connection. A newer connection replaces it.
     controlling: Option<Task>,
 }
 
 struct Receiving {
     task: Task,
-    /// The peer's process; 0: an older release does not tell.
+    /// Identifies the peer's process. It is 0 for older releases, which do not send it.
     process: u64,
 }
 
-/// A task that ends when this is dropped: when its peer is removed, or a newer task replaces it.
+/// Aborts a task when dropped, which happens when its peer is removed or a newer task replaces it.
 pub(super) struct Task(pub(super) AbortHandle);
 
 impl Drop for Task {
@@ -58,10 +60,11 @@ impl Drop for Task {
     }
 }
 
-/// How often it is told that a sender is refused, at the most.
+/// Minimum interval between log messages about refused peers.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Makes the task that opens connections for a peer that opens none. It serves the peer port on them, which uses the transport.
+/// Creates the task that opens reverse connections for a peer. That task serves the peer port on these connections,
+/// which depends on the transport. Passing it as a function avoids a cycle between the modules.
 type Offering = fn(Transport, Arc<Link>) -> BoxFuture<'static, ()>;
 
 struct Inner {
@@ -71,9 +74,9 @@ struct Inner {
     own_urls: OwnUrls,
     /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
     seed: Arc<AtomicU64>,
-    /// Whether a member with restored or imported data was taken.
+    /// Whether a member with restored or imported data has connected.
     has_met_data: AtomicBool,
-    /// When it was last told that a sender of messages was refused.
+    /// Rate-limits the log messages about refused peers.
     refusals: Mutex<Reminder>,
     /// Held while records are read for another member.
     lending: Arc<Semaphore>,
@@ -82,13 +85,13 @@ struct Inner {
 #[derive(Default)]
 struct Peers {
     by_id: BTreeMap<u64, Peer>,
-    /// Members that connected before the log told of them. Without a way back to them, a member whose table is old could
-    /// never learn of the newer one from a leader that it does not know.
+    /// Members that connected before the local log had their addition. They get a link, too. Otherwise a member with an
+    /// outdated table could not reply to a leader that it does not know, and would never receive the newer table.
     remotes: BTreeMap<u64, Vec<Address>>,
     stopped: bool,
 }
 
-/// Cheap to share; every method may be called from any thread and none waits.
+/// A handle to the connections to all peers. Clones are cheap. Any thread may call its methods, and they do not block.
 #[derive(Clone)]
 pub struct Transport {
     inner: Arc<Inner>,
@@ -112,7 +115,8 @@ impl Transport {
         }
     }
 
-    /// Whether it is time to tell that a sender is refused: it tries again twice a second.
+    /// Returns whether the refusal of a peer should be logged. A refused peer retries twice a second, so the message is
+    /// rate-limited.
     pub(super) fn tells_refusal(&self) -> bool {
         self.inner.refusals.lock().is_due(Instant::now())
     }
@@ -121,21 +125,21 @@ impl Transport {
         &self.inner.config
     }
 
-    /// The seed that this member names.
+    /// Returns the seed that this member sends to its peers.
     pub(super) fn seed(&self) -> u64 {
         self.inner.seed.load(Relaxed)
     }
 
-    /// Whether a member with this seed may be taken. One that joined empty has none until its first snapshot, and earlier releases
-    /// name none.
+    /// Returns whether a peer with this seed may connect. The seed 0 matches any seed: a member that joined empty has
+    /// no seed until its first snapshot, and older releases send none.
     pub(super) fn takes_seed(&self, seed: u64) -> bool {
         self.inner.has_met_data.fetch_or(seed > EMPTY_SEED, Relaxed);
-        // The store's own seed may be newer than the one that was checked.
+        // Compare with the store's seed, which may be newer than `Inner::seed`.
         let own = self.config().reader.seed();
         seed == own || seed == 0 || own == 0
     }
 
-    /// Follows the member table: links to new members open, those to removed ones close.
+    /// Updates the links to match the member table. It opens links to new members and closes links to removed members.
     pub fn refresh(&self, members: &[Member], is_removed: impl Fn(u64) -> bool) {
         let config = &self.inner.config;
         if let Some(own) = members.iter().find(|member| member.id == config.member_id) {
@@ -146,12 +150,14 @@ impl Transport {
             .filter(|member| member.id != config.member_id)
             .map(|member| (member.id, member.peer_ur_ls.iter().filter_map(|url| parse_url(url).ok()).collect()))
             .collect();
+
         let mut peers = self.inner.peers.lock();
         if peers.stopped {
             return;
         }
 
-        // A snapshot or the first entry brings a seed. The members that this one took without a seed must pass the check again.
+        // A snapshot or the first entry gives this member a seed. Peers that were accepted before that must reconnect,
+        // so that their seeds are checked.
         let seed = config.reader.seed();
         let may_differ = seed != EMPTY_SEED || self.inner.has_met_data.load(Relaxed);
         if self.inner.seed.swap(seed, Relaxed) != seed && may_differ {
@@ -159,6 +165,7 @@ impl Transport {
             peers.remotes.clear();
         }
 
+        // Close the links to removed members.
         peers.remotes.retain(|id, _| !wanted.contains_key(id) && !is_removed(*id));
         let Peers { by_id, remotes, .. } = &mut *peers;
         by_id.retain(|id, _| {
@@ -169,9 +176,12 @@ impl Transport {
             }
             stays
         });
+
+        // Open links to new members, and update the addresses of the others.
         let level = config.reader.feature_level();
         for (id, addresses) in wanted {
-            // A peer that went back to an older release just as the level rose loses its connections, and gets no new ones.
+            // A peer may have been downgraded just as the feature level rose. Replacing its link closes its
+            // connections, and new connections are refused.
             let is_fit = |peer: &&Peer| peer.link.release().is_none_or(|release| release.level >= level);
             match by_id.get(&id).filter(is_fit) {
                 Some(peer) => peer.link.set_addresses(addresses),
@@ -192,14 +202,15 @@ impl Transport {
             config.metrics.peer(id),
             config.cluster_clock.clone(),
         ));
+
         let running = link.clone().run(self.route(id), config.clone());
         let _sending = Task(config.runtime.spawn(running).abort_handle());
         let _offering = Task(config.runtime.spawn((self.inner.offering)(self.clone(), link.clone())).abort_handle());
         Peer { link, _sending, _offering, holding: None, receiving: None, controlling: None }
     }
 
-    /// A member of the cluster connects, and says where it is reached. Makes room for one that the table does not know yet;
-    /// `false` when there is none, or no way to reach it.
+    /// Records the peer URLs of a member that connects, and opens a link if the member is not in the table yet. Returns
+    /// false if such a member has no valid URL, too many of them are connected, or the transport is stopped.
     pub fn greet(&self, id: u64, urls: &str) -> bool {
         let addresses: Vec<Address> = urls.split(',').filter_map(|url| parse_url(url).ok()).collect();
         let mut peers = self.inner.peers.lock();
@@ -207,6 +218,7 @@ impl Transport {
             peer.link.hear_addresses(addresses);
             return true;
         }
+
         if addresses.is_empty() || peers.stopped || peers.remotes.len() >= REMOTES_MAX {
             return false;
         }
@@ -216,22 +228,23 @@ impl Transport {
         true
     }
 
-    /// Since when the connection to a member stands; `None`: it does not.
+    /// Returns when the connection to a member was established, or `None` if the member is not connected.
     pub fn active_since(&self, id: u64) -> Option<Instant> {
         self.link(id).and_then(|link| link.active_since())
     }
 
-    /// The release of a member; `None`: it is not connected.
+    /// Returns the release of a member, or `None` if the member is not connected.
     pub fn release(&self, id: u64) -> Option<Release> {
         self.link(id).and_then(|link| link.release())
     }
 
-    /// GETs a path of a member that cannot be asked at its URLs: over a connection that it opened for this one.
-    pub async fn fetch_reversed(&self, id: u64, path: &str, patience: Duration) -> Option<Fetched> {
-        fetch_reversed(&*self.link(id)?, path, patience).await.ok()
+    /// Sends a GET request to a member that is unreachable at its URLs, over a reverse connection that the member
+    /// opened.
+    pub async fn fetch_reversed(&self, id: u64, path: &str, timeout: Duration) -> Option<Fetched> {
+        fetch_reversed(&*self.link(id)?, path, timeout).await.ok()
     }
 
-    /// Queues a message, which leaves with the next [`Self::flush`]; one to an unknown member is lost.
+    /// Queues a message for the next [`Self::flush`]. A message to an unknown member is dropped.
     pub fn send(&self, to: u64, message: &PeerMessage) {
         if let Some(link) = self.link(to) {
             let bytes = link.send(message);
@@ -241,14 +254,14 @@ impl Transport {
         }
     }
 
-    /// Lets go what was queued.
+    /// Starts to send the queued messages of all links.
     pub fn flush(&self) {
         for peer in self.inner.peers.lock().by_id.values() {
             peer.link.flush();
         }
     }
 
-    /// Streams the snapshot that was made for this message.
+    /// Streams the snapshot that `message` refers to, in a background task, and reports the result to the node.
     pub fn send_snapshot(&self, to: u64, message: RaftMessage) {
         let config = &self.inner.config;
         let index = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
@@ -256,6 +269,7 @@ impl Transport {
             config.mailbox.post(Input::SnapshotSent { to, delivered: false });
             return;
         };
+
         let route = self.route(to);
         let (mailbox, metrics, dialer) = (config.mailbox.clone(), config.metrics.clone(), config.dialer.clone());
         config.bulk_runtime.spawn(async move {
@@ -280,6 +294,7 @@ impl Transport {
                     "failed to send database snapshot"
                 ),
             }
+
             if let Err(snapshot::SnapshotError::Disk(_)) = result {
                 mailbox.post(Input::SnapshotUnreadable { index });
             }
@@ -287,7 +302,8 @@ impl Transport {
         });
     }
 
-    /// Reads records that another member lacks, and sends them. One at a time: who comes meanwhile asks again.
+    /// Reads the records that another member needs for a repair, and sends them. Only one request is served at a time.
+    /// A request that arrives in the meantime is dropped, and its sender repeats it.
     pub fn lend_records(&self, to: u64, request: RecordsRequest, reader: StoreReader) {
         let Ok(permit) = self.inner.lending.clone().try_acquire_owned() else { return };
         let transport = self.clone();
@@ -305,34 +321,38 @@ impl Transport {
         });
     }
 
-    /// The link to a member.
+    /// Returns the link to a member.
     pub fn link(&self, id: u64) -> Option<Arc<Link>> {
         self.inner.peers.lock().by_id.get(&id).map(|peer| peer.link.clone())
     }
 
-    /// From here on `task` reads this member's messages; an older connection of it ends.
+    /// Registers `task` as the reader of the main connection of the member `from`, and closes that member's previous
+    /// one.
     pub(super) fn replace_receiving(&self, from: u64, process: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.receiving = Some(Receiving { task, process });
         }
     }
 
-    /// From here on `task` reads this member's control connection; an older one ends.
+    /// Registers `task` as the reader of the control connection of the member `from`, and closes that member's previous
+    /// one.
     pub(super) fn replace_controlling(&self, from: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.controlling = Some(task);
         }
     }
 
-    /// From here on `task` holds the idle connection that a member opened for this one; an older one ends.
+    /// Registers `task` as the holder of the idle reverse connection of the member `from`, and closes that member's
+    /// previous one.
     pub(super) fn replace_offer(&self, from: u64, task: Task) {
         if let Some(peer) = self.inner.peers.lock().by_id.get_mut(&from) {
             peer.holding = Some(task);
         }
     }
 
-    /// Whether a member is there already, as another process: somebody runs a copy of its data folder. Which of the two is right
-    /// nobody can tell, but only one may be heard.
+    /// Returns whether the member `from` is already connected from a different process, which means that a copy of its
+    /// data folder is running. This member cannot know which process is the right one, but it must accept messages from
+    /// only one of them.
     pub fn is_doubled(&self, from: u64, process: u64) -> bool {
         let peers = self.inner.peers.lock();
         let Some(peer) = peers.by_id.get(&from) else { return false };
@@ -341,19 +361,19 @@ impl Transport {
         peer.receiving.as_ref().filter(is_there).is_some_and(is_other)
     }
 
-    /// What the wall clocks of the connected members show, ns since 1970.
+    /// Returns the wall-clock times of the connected members, in ns since 1970.
     pub fn clocks_ns(&self, now: Instant) -> Vec<i64> {
         let peers = self.inner.peers.lock();
         peers.by_id.values().filter_map(|peer| peer.link.clock_ns(now)).collect()
     }
 
-    /// The members that connected since this process began. Each had a log by then.
+    /// Returns the members that have connected since this process started. Each of them had a log when it connected.
     pub fn heard(&self) -> Vec<u64> {
         let peers = self.inner.peers.lock();
         peers.by_id.iter().filter(|(_, peer)| peer.receiving.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Closes everything.
+    /// Closes all links, and prevents new links.
     pub fn stop(&self) {
         let mut peers = self.inner.peers.lock();
         peers.stopped = true;

@@ -1,6 +1,5 @@
-//! The sending half of a connection over which frames go one way only.
-//!
-//! Owns how frames are joined into few writes. Knows no queue and no peer.
+//! Writes frames to a peer connection, and coalesces small frames into few writes. This module does not know which peer
+//! the frames are for, or how they were queued.
 
 use super::queue::Queued;
 use bytes::BytesMut;
@@ -9,10 +8,10 @@ use std::collections::VecDeque;
 use tokio::io::{AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 
-/// Frames up to this length are joined into one write.
+/// Consecutive frames are copied into one write up to this total size.
 const JOINED_BYTES_MAX: usize = 256 << 10;
 
-/// The sending half.
+/// The sending half of a connection.
 pub(super) enum Writer<'a> {
     Tcp(&'a TcpStream),
     Half(WriteHalf<Stream>),
@@ -26,7 +25,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Sends what an encrypted connection holds back until it is told.
+    /// Sends the bytes that a TLS connection has buffered.
     async fn flush(&mut self) -> std::io::Result<()> {
         match self {
             Self::Tcp(_) => Ok(()),
@@ -46,8 +45,8 @@ async fn write_all(to: &TcpStream, mut bytes: &[u8]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Writes frames with as few writes as copying up to [`JOINED_BYTES_MAX`] allows. After an error `frames` are those of
-/// which not a byte was written.
+/// Writes all frames, coalescing them into writes of up to [`JOINED_BYTES_MAX`]. After an error, `frames` holds only
+/// frames of which no byte was written.
 pub(super) async fn write_joined(to: &mut Writer<'_>, frames: &mut VecDeque<Queued>) -> std::io::Result<()> {
     while let Some(Queued { framed, .. }) = frames.pop_front() {
         let next = frames.front().map_or(usize::MAX, |queued| queued.framed.len());
@@ -55,6 +54,7 @@ pub(super) async fn write_joined(to: &mut Writer<'_>, frames: &mut VecDeque<Queu
             to.write_all(&framed).await?;
             continue;
         }
+
         let mut joined = BytesMut::from(&framed[..]);
         while let Some(next) = frames.front()
             && joined.len() + next.framed.len() <= JOINED_BYTES_MAX

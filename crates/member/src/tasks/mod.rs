@@ -1,4 +1,5 @@
-//! What is handed to the threads, and the queues it waits in. Knows no thread.
+//! The tasks that a member's threads send to each other, and the queues that carry them. This module does not depend on
+//! the threads themselves.
 
 pub mod queue;
 pub mod snapshots;
@@ -9,22 +10,23 @@ use quorate_store::export::Moment;
 use quorate_store::home::SnapshotSink;
 use tokio::sync::oneshot;
 
-/// What is asked of the store.
+/// A task for the apply thread, which owns the store.
 pub type ApplyTask = Task<StoreWork>;
 
-/// What is the apply thread's own of it.
+/// Work that the apply thread does itself. The apply loop only decides when it runs.
 pub enum StoreWork {
-    /// Begin to receive a snapshot.
+    /// Start to receive a snapshot, and return the sink for its bytes.
     Receive(oneshot::Sender<Result<SnapshotSink, DiskError>>),
-    /// Say what there is at this moment, for a backup.
+    /// Return a point-in-time view of the store, for a backup.
     Moment(oneshot::Sender<Moment>),
-    /// Give back the space of everything that is dead, and say when that is done.
+    /// Reclaim the disk space of all dead records, and reply when that is done.
     Defragment(oneshot::Sender<()>),
-    /// The checkpoint under way is at its end.
+    /// The checkpoint thread has finished the current checkpoint.
     CheckpointWritten,
-    /// Write a last checkpoint, and end.
+    /// Write a final checkpoint and exit.
     Stop,
 }
 
-/// Tasks that wait for the disk or apply thread at the most; others than the node thread wait beyond it, or are refused.
+/// Capacity of the task queues of the disk and apply threads. The node thread may exceed it. Other senders block or are
+/// refused when a queue is full.
 pub const TASKS_MAX: usize = 4_096;

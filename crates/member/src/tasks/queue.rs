@@ -1,8 +1,9 @@
-//! A bounded queue between threads whose reader sleeps at once when there is nothing to do.
+//! A bounded multi-producer, single-consumer queue whose receiver sleeps as soon as the queue is empty.
 //!
-//! Channels of the usual kind spin and yield before they sleep. With a member's threads passing each batch on within
-//! tens of microseconds on few cores, that spinning was a measurable part of a put's CPU. Invariant: a reader that sleeps
-//! is woken by the first item, and by the end of the last sender.
+//! Common channel implementations spin and yield before they sleep. A member's threads pass each batch on within tens
+//! of microseconds, often on few cores, so such spinning is a measurable part of the CPU time of a put.
+//!
+//! A sleeping receiver is always woken by the first item, and when the last sender is dropped.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
@@ -16,13 +17,14 @@ struct State<T> {
 }
 
 impl<T> State<T> {
-    /// Whether the reader has to wait: there is no item, but one may come.
+    /// Returns whether the receiver has to wait: the queue is empty, but a sender still exists.
     fn awaits_item(&mut self) -> bool {
         self.items.is_empty() && self.senders > 0
     }
 }
 
-/// parking_lot's condition variables know whether a thread sleeps: a notification without one costs no system call.
+/// The state that both ends share. parking_lot's condition variables track their waiters, so a notification costs no
+/// system call when no thread sleeps.
 struct Shared<T> {
     state: Mutex<State<T>>,
     not_empty: Condvar,
@@ -30,26 +32,26 @@ struct Shared<T> {
     items_max: usize,
 }
 
-/// Puts items in.
+/// The sending end of a queue. It can be cloned.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// Takes items out. One owner.
+/// The receiving end of a queue. It has a single owner.
 pub struct Receiver<T>(Arc<Shared<T>>);
 
-/// The receiver is gone, or (for `try_send`) the queue is full.
+/// A send failed because the receiver is dropped or, for `try_send`, because the queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SendError;
 
-/// Nothing was taken.
+/// The reason why no item was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TakeError {
-    /// There is nothing, or was nothing in time.
+    /// The queue is empty, or stayed empty until the deadline.
     Empty,
-    /// There is nothing, and no sender is left.
+    /// The queue is empty, and all senders are dropped.
     Ended,
 }
 
-/// A queue of at most `items_max` items.
+/// Creates a queue with a capacity of `items_max` items.
 pub fn bounded<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
     let state = State { items: VecDeque::new(), senders: 1, has_receiver: true };
     let shared =
@@ -58,19 +60,19 @@ pub fn bounded<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
-    /// Waits while the queue is full.
+    /// Appends an item. Blocks while the queue is full.
     pub fn send(&self, item: T) -> Result<(), SendError> {
         let mut state = self.0.state.lock();
         self.0.not_full.wait_while(&mut state, |state| state.has_receiver && state.items.len() >= self.0.items_max);
         self.put(state, item)
     }
 
-    /// Puts an item in, however many there are: for a sender that bounds what waits in its own way.
+    /// Appends an item even if the queue is full. The sender must limit the backlog by other means.
     pub fn send_at_once(&self, item: T) -> Result<(), SendError> {
         self.put(self.0.state.lock(), item)
     }
 
-    /// Fails when the queue is full.
+    /// Appends an item, or fails if the queue is full.
     pub fn try_send(&self, item: T) -> Result<(), SendError> {
         let state = self.0.state.lock();
         if state.items.len() >= self.0.items_max {
@@ -127,20 +129,20 @@ impl<T> Receiver<T> {
         self.pop(&mut state)
     }
 
-    /// Waits for an item until then.
+    /// Waits for an item until `deadline`.
     pub fn recv_until(&self, deadline: Instant) -> Result<T, TakeError> {
         let mut state = self.0.state.lock();
         self.0.not_empty.wait_while_until(&mut state, State::awaits_item, deadline);
         self.pop(&mut state)
     }
 
-    /// Takes an item that is there.
+    /// Takes the next item without waiting.
     pub fn try_recv(&self) -> Result<T, TakeError> {
         let mut state = self.0.state.lock();
         self.pop(&mut state)
     }
 
-    /// The items that are there.
+    /// Returns an iterator that takes items until the queue is empty. It never waits.
     pub fn try_iter(&self) -> impl Iterator<Item = T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
@@ -162,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn items_come_out_in_order_and_the_end_is_told() {
+    fn items_come_out_in_order_and_the_end_is_reported() {
         let (sender, receiver) = bounded(4);
         for item in 0..4 {
             sender.send(item).expect("room");
@@ -172,6 +174,7 @@ mod tests {
         assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
         assert_eq!(receiver.try_recv(), Err(TakeError::Empty));
         assert_eq!(receiver.recv_until(Instant::now()), Err(TakeError::Empty));
+
         let other = sender.clone();
         drop(sender);
         other.send(5).expect("a sender is left");
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sender_without_a_receiver_is_told() {
+    fn a_sender_without_a_receiver_fails() {
         let (sender, receiver) = bounded(1);
         drop(receiver);
         assert!(sender.send(1).is_err() && sender.try_send(1).is_err());
@@ -197,6 +200,7 @@ mod tests {
             })
             .collect();
         drop(sender);
+
         let mut next = [0; 3];
         while let Ok((writer, item)) = receiver.recv() {
             assert_eq!(item, next[writer]);

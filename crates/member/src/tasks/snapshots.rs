@@ -1,11 +1,12 @@
-//! Snapshots between their making and their use: the one that can be sent, and the one that arrived.
+//! Holds snapshots while they pass between threads: the latest snapshot that was built for sending, and a received
+//! snapshot that waits to be installed.
 
 use parking_lot::Mutex;
 use quorate_store::home::Received;
 use quorate_store::store::BuiltSnapshot;
 use std::sync::Arc;
 
-/// Holds one snapshot of each direction at the most.
+/// Holds at most one outgoing and one incoming snapshot.
 #[derive(Default)]
 pub struct SnapshotRoom {
     state: Mutex<State>,
@@ -18,7 +19,7 @@ struct State {
     is_receiving: bool,
 }
 
-/// While it lives, no other snapshot is received.
+/// The exclusive right to receive a snapshot. Dropping this guard releases the right.
 pub struct Receiving(Arc<SnapshotRoom>);
 
 impl Drop for Receiving {
@@ -28,18 +29,18 @@ impl Drop for Receiving {
 }
 
 impl SnapshotRoom {
-    /// A snapshot was made; it replaces an older one.
+    /// Stores a newly built snapshot in place of the previous one.
     pub fn keep_built(&self, built: BuiltSnapshot) {
         self.state.lock().built = Some(Arc::new(built));
     }
 
-    /// The newest one made, if it covers exactly `index`.
+    /// Returns the latest built snapshot, if its applied index is exactly `index`.
     pub fn built_at(&self, index: u64) -> Option<Arc<BuiltSnapshot>> {
         self.state.lock().built.clone().filter(|built| built.checkpoint.applied_index == index)
     }
 
-    /// Claims the right to receive; `None` while another one arrives, or is here and not installed: receiving removes
-    /// what an earlier one left.
+    /// Claims the right to receive a snapshot. Returns `None` while another snapshot is arriving or waits to be
+    /// installed, because a new transfer deletes the files of the previous transfer.
     pub fn begin_receiving(self: &Arc<Self>) -> Option<Receiving> {
         let mut state = self.state.lock();
         if state.arrived.is_some() || state.is_receiving {
@@ -49,17 +50,17 @@ impl SnapshotRoom {
         Some(Receiving(self.clone()))
     }
 
-    /// Raft did not take the one that arrived.
+    /// Discards the received snapshot, because Raft did not accept it.
     pub fn discard_arrived(&self) {
         self.state.lock().arrived = None;
     }
 
-    /// A snapshot arrived whole.
+    /// Stores a completely received snapshot until it is installed.
     pub fn keep_arrived(&self, received: Received) {
         self.state.lock().arrived = Some(received);
     }
 
-    /// Takes the arrived one, if it covers exactly `index`.
+    /// Takes the received snapshot, if its applied index is exactly `index`.
     pub fn take_arrived(&self, index: u64) -> Option<Received> {
         self.state.lock().arrived.take_if(|received| received.checkpoint.applied_index == index)
     }

@@ -1,13 +1,15 @@
-//! The apply thread: drives the apply loop (`quorate_node::apply`). Callers get their outcomes, and between entries the store is
-//! checkpointed and compacted.
+//! The apply thread drives the apply loop (`quorate_node::apply`) and sends callers their outcomes. Between entries it
+//! checkpoints and compacts the store.
 //!
-//! The invariant: callers are answered only after the whole entry is applied, so that a caller who then reads at this
-//! member sees its own write.
+//! Callers get their replies only after the whole entry is applied, so a client that then reads from this member sees
+//! its own write.
 //!
-//! When a checkpoint is begun: after [`CHECKPOINT_BYTES`] of changes, or after `--snapshot-count` entries but at least
-//! [`CHECKPOINT_ENTRIES_MIN`] (etcd's tests set the flag to 1; a sync for every entry would serve nobody), and when
-//! compaction left files that only older checkpoints need. It is written by a thread of its own (`checkpoints`); nobody
-//! waits for it, unless [`BYTES_BEHIND_MAX`] more were changed before its end. So start-up replays at most that much.
+//! A checkpoint starts after `CHECKPOINT_BYTES` of changes, after `--snapshot-count` entries, or when compaction has
+//! left files that only older checkpoints need. The entry count is at least `CHECKPOINT_ENTRIES_MIN`, because etcd's
+//! tests set the flag to 1, and an fsync for every entry would be useless.
+//!
+//! A separate thread (`checkpoints`) writes the checkpoint. The apply thread waits for it only if another
+//! `UNSAVED_BYTES_MAX` of changes accumulate in the meantime. This bounds how much of the log a restart has to replay.
 
 use crate::board::CallError;
 use crate::mailbox::Mailbox;
@@ -32,26 +34,28 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
 
-/// Changed bytes after which a checkpoint is taken.
+/// A checkpoint starts after this many bytes of changes.
 const CHECKPOINT_BYTES: u64 = 32 << 20;
-/// Changed bytes since the beginning of a checkpoint beyond which its end is waited for.
-const BYTES_BEHIND_MAX: u64 = 8 * CHECKPOINT_BYTES;
-/// Bytes of superfluous files for which a checkpoint is taken while compaction still goes on.
+/// If this many bytes change while a checkpoint is being written, the apply thread waits for the checkpoint.
+const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
+/// A running compaction triggers a checkpoint when obsolete files exceed this size, so that they can be deleted.
 const RETIRED_BYTES: u64 = 256 << 20;
-/// Entries between two checkpoints at the least, unless bytes ask for one.
+/// Lower limit for `--snapshot-count`. Other triggers can still cause a checkpoint after fewer entries.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
-/// Silence after which the store is asked whether there is something to compact.
+/// Idle time after which the apply thread checks whether the store has anything to compact.
 const QUIET: Duration = Duration::from_millis(20);
-/// How often memory that compaction freed is given back to the system, and how much of it at least. A virtual machine's kernel
-/// tells the host what is free, and stands still for about a millisecond for each megabyte: all at once every call would wait.
+/// Pause between two pieces of the memory that is returned to the system after a compaction. The kernel of a virtual
+/// machine reports free memory to the host, and stalls for about a millisecond per megabyte. Returning all memory at
+/// once would delay every call.
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(100);
+/// Minimum size of a piece of memory that is returned to the system.
 const GIVE_BACK_BYTES_MIN: usize = 512 << 10;
-/// Of more than this many pieces each is larger.
+/// A piece is at least the remaining freed memory divided by this number, so that large amounts go in larger pieces.
 const GIVE_BACK_PIECES: usize = 1_800;
-/// Outcomes collected before their callers are answered.
+/// Callers get their replies when this many outcomes have accumulated, even if more entries wait.
 const ANSWERS_MAX: usize = 512;
 
-/// The thread's state.
+/// The state of the apply thread.
 pub struct ApplyThread {
     pub applier: Applier<StoreWork>,
     pub tasks: Receiver<ApplyTask>,
@@ -64,30 +68,30 @@ pub struct ApplyThread {
     pub snapshot_count: u64,
     /// `--warning-apply-duration`.
     pub slow_apply: Duration,
-    /// Writes checkpoints.
+    /// Handle to the thread that writes checkpoints.
     pub checkpoints: Checkpoints,
     /// Entries applied since the last checkpoint.
     pub entries_since_checkpoint: u64,
-    /// The next checkpoint is taken without waiting for more entries.
+    /// Whether the next checkpoint starts without waiting for more entries.
     pub is_checkpoint_wanted: bool,
-    /// The compaction under way, if its command was applied in this life of the process.
+    /// The running compaction, if this process applied its command.
     pub compaction: Option<CompactionRun>,
-    /// Who waits for the end of a defragmentation.
+    /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<()>>,
-    /// Of compaction.
+    /// Paces the steps of compaction.
     pub pace: Pace,
-    /// When memory is given back next.
+    /// Earliest time at which the next piece of memory is returned to the system.
     pub give_back_next: Instant,
 }
 
-/// A compaction from its command to its end.
+/// Measurements of one compaction, from its command until it finishes.
 pub struct CompactionRun {
     started: Instant,
-    /// Versions that were forgotten before it.
+    /// The store's count of compacted versions when this compaction started.
     versions_before: u64,
 }
 
-/// Whether there may be something to compact.
+/// Whether the store has compaction work left.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Upkeep {
     Nothing,
@@ -96,13 +100,16 @@ enum Upkeep {
 }
 
 impl ApplyThread {
-    /// Runs until told to stop.
+    /// Runs until a [`StoreWork::Stop`] task arrives, or all senders are dropped.
     pub fn run(mut self) {
         self.applier.begin();
-        self.pass_on();
+        self.report_news();
+
         let mut upkeep = Upkeep::Unknown;
         loop {
             self.give_back();
+
+            // Wait for a task. If none arrives in time, do a step of compaction instead.
             let task = match (self.applier.next_postponed(), self.wakes_at(upkeep)) {
                 (Some(task), _) => Ok(task),
                 (None, None) => self.tasks.recv(),
@@ -119,7 +126,8 @@ impl ApplyThread {
                     continue;
                 }
             };
-            self.pass_on();
+            self.report_news();
+
             match step {
                 None => {}
                 Some(Step::Apply) => self.apply(),
@@ -132,7 +140,7 @@ impl ApplyThread {
                     }
                 }
                 Some(Step::Own(StoreWork::Moment(answer))) => {
-                    // The caller may have gone.
+                    // The caller may have stopped waiting.
                     let _ = answer.send(self.applier.store.moment());
                 }
                 Some(Step::Own(StoreWork::Defragment(answer))) => {
@@ -141,10 +149,13 @@ impl ApplyThread {
                     self.defragmenting.push(answer);
                 }
                 Some(Step::Own(StoreWork::Receive(answer))) => {
-                    // The receiver's connection may have gone.
+                    // The connection that brings the snapshot may have closed.
                     let _ = answer.send(self.applier.store.receive());
                 }
             }
+
+            // The task may have created compaction work. Overdue steps run even if more tasks wait, so that load cannot
+            // starve compaction.
             if upkeep == Upkeep::Nothing {
                 upkeep = Upkeep::Unknown;
             }
@@ -154,14 +165,16 @@ impl ApplyThread {
                 upkeep = self.maintain();
             }
         }
+
         self.await_checkpoint();
-        // What is not to be trusted is not made durable: the next start finds what the alarm or the checksum says.
+        // A quarantined store is never made durable. The next start detects the problem again, by the alarm or by the
+        // checksum.
         if !self.applier.is_quarantined() {
             or_die(self.applier.store.close(), "cannot write the last checkpoint");
         }
     }
 
-    /// When there is something to do beside tasks.
+    /// Returns when the thread must wake up for background work, or `None` if it can sleep until the next task.
     fn wakes_at(&self, upkeep: Upkeep) -> Option<Instant> {
         let upkeep_at = match upkeep {
             Upkeep::Nothing => None,
@@ -172,7 +185,7 @@ impl ApplyThread {
         upkeep_at.into_iter().chain(give_back_at).min()
     }
 
-    /// Gives back a piece of the memory that compaction freed, if it is time.
+    /// Releases the next piece of freed memory to the operating system, if the pause since the last piece has passed.
     fn give_back(&mut self) {
         let spent_bytes = self.applier.store.spent_bytes();
         if spent_bytes == 0 {
@@ -185,54 +198,63 @@ impl ApplyThread {
         }
     }
 
+    /// Runs one step of compaction, and returns whether more work is left.
     fn maintain(&mut self) -> Upkeep {
         if !self.applier.is_at_rest() {
             return Upkeep::Nothing;
         }
+
         let started = Instant::now();
         let upkeep = match self.applier.store.maintain(self.pace.step_bytes()) {
             Ok(true) => Upkeep::More,
             Ok(false) => Upkeep::Nothing,
             Err(error @ DiskError::Corrupt { .. }) if self.applier.has_others() => {
                 self.applier.admit(Task::FoundBroken(error.to_string()));
-                self.pass_on();
+                self.report_news();
                 Upkeep::Nothing
             }
             Err(error) => die("cannot compact the store", &error),
         };
+
         match upkeep {
             Upkeep::More => self.pace.stepped(started, Instant::now()),
             Upkeep::Nothing | Upkeep::Unknown => self.pace.idled(started),
         }
         if self.compaction.is_some() {
             self.metrics.counts.compaction_pause_milliseconds.observe(milliseconds(started.elapsed()));
-            self.tell_compacted();
+            self.report_compacted();
         }
+
+        // A defragmentation is complete when no work is left and all obsolete files are deleted.
         if upkeep == Upkeep::Nothing && self.applier.store.retired_bytes() == 0 {
             for answer in self.defragmenting.drain(..) {
-                // The caller may have gone.
+                // The caller may have stopped waiting.
                 let _ = answer.send(());
             }
         }
-        let superfluous_max = if upkeep == Upkeep::Nothing { 0 } else { RETIRED_BYTES };
-        if self.applier.store.retired_bytes() > superfluous_max && !self.checkpoints.is_under_way() {
+
+        // Obsolete files can be deleted only after a checkpoint that does not need them.
+        let retired_max = if upkeep == Upkeep::Nothing { 0 } else { RETIRED_BYTES };
+        if self.applier.store.retired_bytes() > retired_max && !self.checkpoints.is_under_way() {
             self.checkpoint();
         }
         upkeep
     }
 
-    /// Tells of a compaction that is done.
-    fn tell_compacted(&mut self) {
+    /// Logs the running compaction and records its metrics, if it has finished.
+    fn report_compacted(&mut self) {
         let reader = self.applier.store.reader();
         let revision = reader.compacted_revision();
         if revision < reader.compact_revision() {
             return;
         }
         let Some(run) = self.compaction.take() else { return };
+
         let took = run.started.elapsed();
         self.metrics.counts.compaction_milliseconds.observe(milliseconds(took));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.metrics.counts.compaction_last_seconds.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+
         let stats = reader.stats();
         tracing::info!(
             "compact-revision" = revision,
@@ -244,7 +266,8 @@ impl ApplyThread {
         );
     }
 
-    /// Applies what was handed in, as far as that can be done.
+    /// Applies the queued entries until none is left or the store cannot continue. Then starts a checkpoint if one is
+    /// due.
     fn apply(&mut self) {
         let mut leases: Vec<LeaseChange> = Vec::new();
         let mut answers: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
@@ -256,11 +279,13 @@ impl ApplyThread {
             let applied = self.applier.apply(entry, &|id| self.waiting.is_local(id));
             let Some(mut outcome) = or_die(applied, "cannot apply an entry: this member stops") else { break };
             self.entries_since_checkpoint += 1;
+
             let took = self.measure(index, &outcome, started);
             self.waiting.followed().applied(outcome.replies.iter().map(|(id, _)| *id), took);
             if let Some(last_id) = outcome.replies.iter().map(|(id, _)| *id).max() {
                 self.waiting.timeline().applied(last_id, started, started + took);
             }
+
             leases.append(&mut outcome.leases);
             answers.extend(outcome.replies.into_iter().map(|(id, reply)| (id, reply.map_err(CallError::Store))));
             if let Some(level) = outcome.feature_level {
@@ -268,25 +293,28 @@ impl ApplyThread {
                     "feature-level" = level.0,
                     "raised the cluster's feature level: older releases cannot take part"
                 );
-                // Only a checkpoint keeps an older release from opening the folder.
+                // An older release refuses to open the data folder only when a checkpoint records the new level.
                 self.is_checkpoint_wanted = true;
             }
             if outcome.members_changed {
                 self.follow_members(before.as_deref());
             }
+
             if answers.len() >= ANSWERS_MAX {
-                self.tell(std::mem::take(&mut leases), &mut answers);
+                self.report_applied(std::mem::take(&mut leases), &mut answers);
             }
         }
-        self.tell(leases, &mut answers);
+
+        self.report_applied(leases, &mut answers);
         self.applier.conclude();
-        self.pass_on();
+        self.report_news();
         if !self.applier.is_at_rest() {
             return;
         }
+
         let entries_max = self.snapshot_count.max(CHECKPOINT_ENTRIES_MIN);
         let bytes = self.applier.store.bytes_since_checkpoint();
-        if bytes >= BYTES_BEHIND_MAX {
+        if bytes >= UNSAVED_BYTES_MAX {
             self.await_checkpoint();
         }
         if (self.is_checkpoint_wanted || self.entries_since_checkpoint >= entries_max || bytes >= CHECKPOINT_BYTES)
@@ -296,9 +324,10 @@ impl ApplyThread {
         }
     }
 
-    /// Tells what was applied: the node first, so that whoever is answered finds that it knows the lease just granted.
-    fn tell(&mut self, leases: Vec<LeaseChange>, answers: &mut Vec<(u64, Result<Reply, CallError>)>) {
-        self.pass_on();
+    /// Reports the applied entries to the node, and then replies to the callers. In this order, a client that was just
+    /// granted a lease finds that the node already knows the lease.
+    fn report_applied(&mut self, leases: Vec<LeaseChange>, answers: &mut Vec<(u64, Result<Reply, CallError>)>) {
+        self.report_news();
         if let Some(index) = self.applier.take_reached() {
             self.mailbox.post_quietly(Input::Applied { index, leases });
         }
@@ -307,7 +336,7 @@ impl ApplyThread {
         }
     }
 
-    /// Counts an entry that was applied, and tells of it if it was slow; how long it took.
+    /// Records the metrics of an applied entry, and logs a warning if it was slow. Returns how long the entry took.
     fn measure(&mut self, index: u64, outcome: &Outcome, started: Instant) -> Duration {
         let took = started.elapsed();
         let operations = &outcome.operations;
@@ -317,10 +346,12 @@ impl ApplyThread {
                 self.metrics.counts.lease_ttl_seconds.observe(*ttl_s as f64);
             }
         }
+
         if operations.compactions() > 0 && self.compaction.is_none() {
             let versions_before = self.applier.store.reader().stats().versions_compacted;
             self.compaction = Some(CompactionRun { started, versions_before });
         }
+
         if took > self.slow_apply {
             self.metrics.counts.slow_applies.increment();
             let kinds =
@@ -337,8 +368,11 @@ impl ApplyThread {
         took
     }
 
-    /// The connections follow the table of members. A member that finds itself removed goes on until another one tells it
-    /// so (`peer`): by then somebody who stays has applied the removal. `before`: the table before a change, for the log.
+    /// Updates the peer connections to match the member table. `before` is the previous table, from which the changes
+    /// are logged.
+    ///
+    /// A member that finds itself removed keeps running until another member confirms the removal (see `peer`). At that
+    /// point a remaining member has applied the removal.
     fn follow_members(&self, before: Option<&[Member]>) {
         let reader = self.applier.store.reader();
         let members = reader.members();
@@ -347,6 +381,7 @@ impl ApplyThread {
             log_changes(config.cluster_id, config.member_id, before, &members);
         }
         self.peers.refresh(&members, |id| reader.is_removed(id));
+
         let cluster_version = reader.cluster_version();
         if !cluster_version.is_empty() {
             self.metrics.cluster_versions.see(&major_minor(&cluster_version));
@@ -386,6 +421,7 @@ impl ApplyThread {
         let received =
             self.snapshots.take_arrived(point.index).expect("a snapshot is installed only after it arrived whole");
         self.await_checkpoint();
+
         let before = self.applier.store.position().applied_index;
         tracing::info!(
             "current-applied-index" = before,
@@ -396,6 +432,7 @@ impl ApplyThread {
         self.metrics.counts.snapshots_installing.set(1);
         or_die(self.applier.store.install(received), "cannot install the snapshot that arrived");
         self.metrics.counts.snapshots_installing.set(0);
+
         self.compaction = None;
         self.entries_since_checkpoint = 0;
         self.follow_members(None);
@@ -405,8 +442,9 @@ impl ApplyThread {
             "incoming-leader-snapshot-term" = point.term,
             "applied snapshot"
         );
+
         self.applier.installed(point);
-        self.pass_on();
+        self.report_news();
         self.apply();
     }
 }

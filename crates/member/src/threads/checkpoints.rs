@@ -1,7 +1,7 @@
-//! The thread that writes checkpoints: it waits for the disk, and commands are applied meanwhile.
+//! The checkpoint thread writes and syncs checkpoints, so that the apply thread can apply commands in the meantime.
 //!
-//! Owns the way there and back; the apply thread decides when, and deletes what has become superfluous. Invariant: one
-//! checkpoint is under way at a time, and the apply thread is woken by its end.
+//! The apply thread decides when to start a checkpoint, and deletes obsolete files afterwards. At most one checkpoint
+//! is in progress at a time. When it is finished, the checkpoint thread wakes the apply thread.
 
 use crate::metrics::Metrics;
 use crate::tasks::queue::{Receiver, Sender, bounded};
@@ -12,10 +12,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What came of a checkpoint: the applied index that it covers.
+/// The result of writing a checkpoint. On success it holds the applied index that the checkpoint covers.
 type Written = Result<u64, DiskError>;
 
-/// The apply thread's end of it.
+/// The apply thread's handle to the checkpoint thread.
 pub struct Checkpoints {
     begun: Sender<CheckpointWriting>,
     written: Receiver<Written>,
@@ -23,7 +23,8 @@ pub struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Starts the thread, which ends when this value is dropped. `apply` is told [`StoreWork::CheckpointWritten`].
+    /// Starts the thread, which exits when the returned handle is dropped. After each checkpoint the thread sends
+    /// [`StoreWork::CheckpointWritten`] to `apply`.
     pub fn start(apply: Sender<ApplyTask>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (begun, work) = bounded::<CheckpointWriting>(1);
         let (results, written) = bounded::<Written>(1);
@@ -41,25 +42,26 @@ impl Checkpoints {
         Ok(Self { begun, written, is_under_way: false })
     }
 
-    /// Whether one was begun whose end was not taken.
+    /// Returns whether a checkpoint was started and its result has not been taken yet.
     pub fn is_under_way(&self) -> bool {
         self.is_under_way
     }
 
-    /// Hands over a checkpoint to be written.
+    /// Sends a checkpoint to the thread to be written. No other checkpoint may be in progress.
     pub fn begin(&mut self, writing: CheckpointWriting) {
+        assert!(!self.is_under_way, "only one checkpoint is written at a time");
         self.is_under_way = true;
         assert!(self.begun.send(writing).is_ok(), "the thread lives as long as this value");
     }
 
-    /// What came of the one under way, if it is at its end.
+    /// Returns the result of the current checkpoint, if it is finished.
     pub fn take_written(&mut self) -> Option<Written> {
         let written = self.written.try_recv().ok()?;
         self.is_under_way = false;
         Some(written)
     }
 
-    /// Waits for the one under way; `None`: there is none.
+    /// Waits for the result of the current checkpoint. Returns `None` if no checkpoint is in progress.
     pub fn wait(&mut self) -> Option<Written> {
         if !std::mem::take(&mut self.is_under_way) {
             return None;

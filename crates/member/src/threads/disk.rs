@@ -1,8 +1,8 @@
-//! The disk thread: owns the log's files and makes what the node wants kept durable, everything that waits with one
-//! sync.
+//! The disk thread owns the files of the write-ahead log. It makes the node's writes durable by group commit: all
+//! writes that wait share one fsync.
 //!
-//! The invariant: [`Input::Persisted`] is told only behind a successful sync, in order; the first failure ends the
-//! process, and nothing is written after it.
+//! [`Input::Persisted`] is posted in order, and only after a successful fsync. The first failure ends the process, so
+//! nothing is written after it.
 
 use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
@@ -14,37 +14,39 @@ use quorate_text::duration_text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Writes joined into one sync at the most.
+/// Maximum number of writes that share one fsync.
 const BATCH_MAX: usize = 256;
-/// A write and its sync that take longer are told (etcd's limit).
+/// A warning is logged if a write and its fsync take longer than this. etcd has the same threshold.
 const SYNC_EXPECTED_MAX: Duration = Duration::from_secs(1);
 
-/// What the node thread asks for.
+/// A request to the disk thread.
 pub enum DiskTask {
-    /// Make it durable.
+    /// Append to the log and sync it.
     Persist(Persist),
-    /// What lies at or before this index may be recycled.
+    /// Allow the log up to an index to be recycled.
     Truncate {
-        /// The last index not needed.
+        /// Index of the last entry that is not needed.
         up_to: u64,
     },
-    /// Keep what a backup still needs when it may be recycled.
+    /// Keep log files that could be recycled, because a backup still needs their entries.
     Hold {
-        /// The first entry that is needed; `u64::MAX`: none.
+        /// Index of the first entry that the backup needs, or `u64::MAX` if it needs none.
         from: u64,
-        /// Of such files together, bytes.
+        /// Maximum total size of the files that are kept only for the backup, in bytes.
         bytes_max: u64,
     },
-    /// Mark the log as cleanly ended, and end.
+    /// Mark the log as cleanly closed, and exit.
     Stop,
 }
 
-/// Runs until told to stop.
+/// Runs the disk thread until a [`DiskTask::Stop`] arrives, or all senders are dropped.
 pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, metrics: &Metrics) {
     let mut counted_bytes = wal.written_bytes();
     let mut batch: Vec<Persist> = Vec::new();
     while let Ok(first) = tasks.recv() {
-        let (mut truncate, mut hold) = (None, None);
+        // Collect the tasks that wait. Only the latest `Truncate` and the latest `Hold` matter.
+        let mut truncate = None;
+        let mut hold = None;
         let mut is_stopping = false;
         for task in std::iter::once(first).chain(tasks.try_iter()) {
             match task {
@@ -57,11 +59,13 @@ pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, met
                 break;
             }
         }
+
         if let Some(last) = batch.last() {
             let number = last.number;
             let started = Instant::now();
             let written = wal.append(&batch);
             or_die(written, "cannot write the log: this member stops, since a failed write leaves nothing certain");
+
             let took = started.elapsed();
             metrics.wal_latest_microseconds.set(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
             if took > SYNC_EXPECTED_MAX {
@@ -71,17 +75,21 @@ pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, met
                     "slow fdatasync"
                 );
             }
+
             batch.clear();
             metrics.counts.wal_write_bytes.add((wal.written_bytes() - counted_bytes).cast_signed());
             counted_bytes = wal.written_bytes();
             mailbox.post(Input::Persisted { number });
         }
+
+        // Set the hold first, so that the truncation keeps the files that a backup needs.
         if let Some((from, bytes_max)) = hold {
             or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }
         if let Some(up_to) = truncate {
             or_die(wal.truncate(up_to), "cannot remove old parts of the log");
         }
+
         if is_stopping {
             or_die(wal.mark_clean(), "cannot mark the log as cleanly ended");
             return;

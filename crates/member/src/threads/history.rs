@@ -1,6 +1,7 @@
-//! The thread that reads history for watchers that are behind, so that no client waits for what others have missed.
+//! The history thread reads old revisions for watchers that lag, so that their catch-up does not delay other clients.
 //!
-//! Invariant: it gives way to calls where processors are short, and ends with the store.
+//! The thread runs at a lower priority, so client calls come first when processors are scarce. It exits when the store
+//! is dropped.
 
 use crate::tasks::queue::bounded;
 use quorate_net::thread::work_behind;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 pub fn start(hub: &WatchHub) -> io::Result<()> {
     let (calls, called) = bounded::<()>(1);
     let keeper = hub.keep(Arc::new(move || {
-        // A call that finds another one waiting has nothing to add.
+        // If the queue is full, a wake-up is already pending.
         let _ = calls.try_send(());
     }));
     let ends_with_the_store = work_behind("history", move || {

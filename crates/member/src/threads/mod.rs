@@ -1,5 +1,6 @@
-//! The threads: those that serve clients, and beside them consensus, the log's disk, the store, and its checkpoints. Each of the
-//! latter owns its state alone; they talk by bounded channels and the node's mailbox.
+//! The threads that a member runs in addition to its client threads: `node` for consensus, `disk` for the write-ahead
+//! log, `apply` for the store, `checkpoint` for the store's files, and `history` for watchers that lag. Each thread is
+//! the only owner of its state. They communicate through bounded queues and the node's mailbox.
 
 pub mod apply;
 pub mod checkpoints;

@@ -1,4 +1,5 @@
-//! What the apply loop has to tell: the node gets its inputs, and operators read the rest in the log.
+//! Handles the events that the apply loop reports. Inputs for the node go to its mailbox, and all other events are
+//! logged for operators.
 
 use super::apply::ApplyThread;
 use crate::shutdown::die;
@@ -7,9 +8,9 @@ use quorate_node::apply::News;
 use std::time::Instant;
 
 impl ApplyThread {
-    fn tell_node(&mut self, input: Input) {
+    fn notify_node(&mut self, input: Input) {
         match input {
-            // It comes with every change of the v2 tree, and nothing waits for it.
+            // This input comes with every change of the v2 tree. It is not urgent, so it need not wake the node.
             Input::V2Time(time_ns) => {
                 self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);
@@ -18,12 +19,12 @@ impl ApplyThread {
         }
     }
 
-    /// Passes on what came of the last task.
-    pub(super) fn pass_on(&mut self) {
+    /// Forwards or logs the events that the apply loop has reported since the last call.
+    pub(super) fn report_news(&mut self) {
         let own_id = self.peers.config().member_id;
         for news in self.applier.take_news() {
             match news {
-                News::Node(input) => self.tell_node(*input),
+                News::Node(input) => self.notify_node(*input),
                 News::Stalled(reason) => tracing::warn!(
                     reason,
                     "an entry of the log needs a record that is broken here: it waits until the record is repaired"
@@ -62,7 +63,7 @@ impl ApplyThread {
                     );
                     self.metrics.counts.repairs_done.increment();
                 }
-                // It is told of itself by what follows.
+                // A mismatch of this member's own data is logged by the quarantine that follows.
                 News::Differs(member) if member == own_id => {}
                 News::Differs(member) => tracing::error!(
                     "alarmed-member-id" = format!("{member:x}"),

@@ -1,8 +1,11 @@
-//! The node thread: gives consensus its turns, and carries out what it decides.
+//! The node thread runs the event loop of consensus. In each turn it passes its inputs to the node, and then carries
+//! out the node's effects in order.
 //!
-//! The invariant: the node never waits for anything but its mailbox and the next tick, so that a disk or a store that stands
-//! still makes no member deaf (the node itself bounds what waits for either); its effects are handed on in order. The connections to other members live on the same thread: what a peer says is there without a wake-up, and a
-//! turn's messages leave at its end.
+//! The thread waits only for its mailbox and for the next tick. So a member keeps responding to its peers even if its
+//! disk or store hangs. The node itself bounds the work that is queued for those two threads.
+//!
+//! The connections to other members run on this thread, too. So a peer's message reaches the node without a wake-up of
+//! another thread, and the messages of a turn are sent at the end of that turn.
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::mailbox::{Mailbox, Turn};
@@ -21,14 +24,15 @@ use quorate_text::duration_text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Ticks that a turn gives at the most: a process that was stopped for long must not conclude from its own absence that
-/// everybody else is gone.
+/// Maximum number of ticks in one turn. A process that was suspended for a long time must not conclude from its own
+/// pause that the other members are gone.
 const TICKS_MAX: u32 = 3;
 
-/// So many ticks late may time pass at a follower that heard its leader: the next word wakes it sooner, and elections take more.
+/// Number of ticks by which a follower may delay its timer when it has just heard from its leader. The leader's next
+/// message normally wakes the follower sooner, and an election timeout is longer than this delay.
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
-/// The thread's state.
+/// The state of the node thread.
 pub struct NodeThread {
     pub node: Node,
     pub mailbox: Arc<Mailbox>,
@@ -38,7 +42,7 @@ pub struct NodeThread {
     pub disk: Sender<DiskTask>,
     pub apply: Sender<ApplyTask>,
     pub peers: Transport,
-    /// For what other members want of the store.
+    /// Reads the records that other members request for a repair.
     pub reader: StoreReader,
     pub snapshots: Arc<SnapshotRoom>,
     pub metrics: Arc<Metrics>,
@@ -46,26 +50,30 @@ pub struct NodeThread {
 }
 
 impl NodeThread {
-    /// Runs until the mailbox is stopped; then the disk and apply threads are told to stop behind their tasks.
+    /// Runs until the mailbox is stopped. Then asks the disk and apply threads to stop after their queued tasks.
     pub async fn run(mut self) {
         let mut turn = Turn::default();
         let mut awaits_applied = false;
         let mut next_tick = Instant::now() + self.tick;
-        // Of another member that leads; 0: there is none.
+        // Id of the leader if that is another member, or else 0.
         let mut leader = 0;
-        // Its word was in the last turn. Time passes with its next one, so that an idle member wakes once a tick and not twice.
-        let mut is_led = false;
+        // Whether the last turn had a message from the leader. If so, the next tick is handled together with the
+        // leader's next message, so that an idle follower wakes once per tick and not twice.
+        let mut heard_leader = false;
+
         loop {
-            let deadline = if is_led { next_tick + LED_TICKS * self.tick } else { next_tick };
+            let deadline = if heard_leader { next_tick + LED_TICKS * self.tick } else { next_tick };
             self.mailbox.take(deadline.into(), &mut turn).await;
             let now_ms = self.clock.now_ms();
             let now = Instant::now();
-            is_led = turn.inputs.iter().any(|input| matches!(input, Input::Peer { from, .. } if *from == leader));
-            let mut arrived = false;
+            heard_leader = turn.inputs.iter().any(|input| matches!(input, Input::Peer { from, .. } if *from == leader));
+
+            // Pass the inputs and commands to the node.
+            let mut has_snapshot = false;
             for input in turn.inputs.drain(..) {
                 match input {
                     Input::Read { ticket } => self.waiting.close_read_group(ticket),
-                    Input::SnapshotArrived { .. } => arrived = true,
+                    Input::SnapshotArrived { .. } => has_snapshot = true,
                     _ => {}
                 }
                 self.node.handle(now_ms, input);
@@ -78,7 +86,9 @@ impl NodeThread {
             if !turn.given_up.is_empty() {
                 self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut turn.given_up)));
             }
-            // Time passes behind what others said: a leader whose word is here is not silent.
+
+            // Ticks come after the messages, so that a leader whose message has already arrived does not count as
+            // silent.
             let mut ticks = 0;
             while next_tick <= now && ticks < TICKS_MAX {
                 self.node.handle(now_ms, Input::Tick);
@@ -99,17 +109,21 @@ impl NodeThread {
                 }
             }
             if next_tick <= now {
+                // Skip the missed ticks beyond `TICKS_MAX`.
                 next_tick = now + self.tick;
             }
+
             let effects = self.node.effects(now_ms);
             if self.node.awaits_applied() != awaits_applied {
                 awaits_applied = !awaits_applied;
                 self.mailbox.set_awaits_applied(awaits_applied);
             }
-            // What raft takes is installed in the turn in which it arrived, or never.
-            if arrived && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
+
+            // Raft accepts a snapshot in the turn in which it arrives, or never.
+            if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
                 self.snapshots.discard_arrived();
             }
+
             let mut sent = false;
             for effect in effects {
                 sent |= matches!(effect, Effect::Send { .. });
@@ -118,6 +132,7 @@ impl NodeThread {
             if sent {
                 self.peers.flush();
             }
+
             let status = self.node.status();
             leader = if status.leader == status.id { 0 } else { status.leader };
             self.status.publish_log(&status);
@@ -126,7 +141,8 @@ impl NodeThread {
             }
             turn.clear();
         }
-        // Either thread may have ended the process already; then nobody is left to tell.
+
+        // A send fails only if the thread is already gone, and then it needs no request to stop.
         let _ = self.disk.send(DiskTask::Stop);
         let _ = self.apply.send(ApplyTask::AtOnce(StoreWork::Stop));
     }
@@ -170,7 +186,7 @@ impl NodeThread {
                 self.waiting.answer_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
             }
             Effect::Status(status) => {
-                tell_leader(&self.status.read(), &status);
+                log_leader_change(&self.status.read(), &status);
                 self.status.publish(status);
             }
         }
@@ -185,12 +201,13 @@ impl NodeThread {
     }
 }
 
-/// Logs who leads, in the words of etcd's raft, which operators look for.
-fn tell_leader(before: &NodeStatus, status: &NodeStatus) {
+/// Logs a change of leader with the same messages as etcd's Raft library, because operators search for them.
+fn log_leader_change(before: &NodeStatus, status: &NodeStatus) {
     let NodeStatus { id, term, leader, .. } = *status;
     if before.leader == leader {
         return;
     }
+
     if leader == id {
         tracing::info!(logger = "raft", "{id:x} became leader at term {term}");
     } else if before.leader == id && leader == 0 && before.term == term {
@@ -198,6 +215,7 @@ fn tell_leader(before: &NodeStatus, status: &NodeStatus) {
     } else if before.leader == id {
         tracing::info!(logger = "raft", "{id:x} became follower at term {term}");
     }
+
     match (before.leader, leader) {
         (0, leader) => tracing::info!(logger = "raft", "raft.node: {id:x} elected leader {leader:x} at term {term}"),
         (lost, 0) => tracing::info!(logger = "raft", "raft.node: {id:x} lost leader {lost:x} at term {term}"),

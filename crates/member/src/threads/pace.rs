@@ -1,26 +1,30 @@
-//! The pace of background work: short steps, and a rest after each while callers are there.
+//! Paces background work, such as compaction, so that it delays callers little.
 //!
-//! Whoever has such work asks when its next step may begin, and how large it may be. A step is the longest time that a
-//! caller may have to wait for it; the rests leave the others their turns where there are few cores, and keep the thread
-//! from having used up its own when a caller comes. Owns no work and no thread.
+//! The work runs in short steps, because a caller that arrives during a step has to wait for its end. While callers are
+//! active, a rest follows each step. On few cores the rests give other threads time to run, and keep this thread from
+//! using up its time slice just before a caller arrives.
+//!
+//! [`Pace`] only computes when the next step may start and how large it may be. The thread that has the work runs the
+//! steps.
 
 use std::time::{Duration, Instant};
 
-/// What a step is meant to take.
+/// Target duration of a step.
 const STEP: Duration = Duration::from_micros(250);
-/// Bytes that a step works on.
+/// Minimum number of bytes that a step works on.
 const STEP_BYTES_MIN: usize = 8 << 10;
+/// Maximum number of bytes that a step works on.
 const STEP_BYTES_MAX: usize = 512 << 10;
-/// While callers come without a pause, a step waits no longer than this for one.
+/// Longest time by which a continuous stream of callers may delay a step that is due.
 const OVERDUE_MAX: Duration = Duration::from_millis(2);
-/// Who was silent for so long is not waited for.
+/// After this long without a caller, steps follow each other without a rest.
 const SILENCE: Duration = Duration::from_millis(50);
 
-/// When the next step may begin, and its size.
+/// The start time and the size of the next step of background work.
 pub struct Pace {
     step_bytes: usize,
     next: Instant,
-    /// When a caller came last.
+    /// When a caller was last served.
     called: Option<Instant>,
 }
 
@@ -29,33 +33,34 @@ impl Pace {
         Self { step_bytes: STEP_BYTES_MIN, next: now, called: None }
     }
 
-    /// Bytes that the next step may work on.
+    /// Returns how many bytes the next step may work on.
     pub fn step_bytes(&self) -> usize {
         self.step_bytes
     }
 
-    /// When the next step may begin, if no caller waits.
+    /// Returns when the next step may start, provided that no caller waits.
     pub fn next(&self) -> Instant {
         self.next
     }
 
-    /// Something was done for a caller.
+    /// Records that a caller was served.
     pub fn served(&mut self, now: Instant) {
         self.called = Some(now);
     }
 
-    /// Whether a step must not wait any longer, though callers do.
+    /// Returns whether the next step must run even though callers wait.
     pub fn is_overdue(&self, now: Instant) -> bool {
         now >= self.next + OVERDUE_MAX
     }
 
-    /// There is nothing to do.
+    /// Records that no background work is left.
     pub fn idled(&mut self, now: Instant) {
         self.next = now;
     }
 
-    /// A step was done. The rest after it is as long as it took: where others take the processor from this thread, both are
-    /// longer.
+    /// Records a finished step, and adapts the step size to the target duration. While callers are active, the
+    /// following rest lasts as long as the step did. So if other threads preempt this thread, both the step and the
+    /// rest get longer.
     pub fn stepped(&mut self, began: Instant, now: Instant) {
         let took = now - began;
         if took > 2 * STEP {
@@ -63,6 +68,7 @@ impl Pace {
         } else if took < STEP / 2 {
             self.step_bytes = (self.step_bytes * 2).min(STEP_BYTES_MAX);
         }
+
         let is_alone = self.called.is_none_or(|called| now >= called + SILENCE);
         self.next = if is_alone { now } else { now + took };
     }

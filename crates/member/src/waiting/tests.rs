@@ -1,10 +1,10 @@
-//! Each caller gets its own answer, and each leaves its table.
+//! Tests that each caller gets its own result and is then removed from its table.
 
 use super::*;
 use quorate_net::shares::NO_CONNECTION;
 use quorate_store::outcome::ReplyBody;
 
-/// A command of the first connection.
+/// Registers an ordinary command from connection 1.
 fn enter(
     waiting: &Waiting,
     bytes: usize,
@@ -25,6 +25,7 @@ fn each_command_gets_its_own_answer() {
     assert!(first != 0 && second == first + 1);
     assert!(waiting.is_local(first) && waiting.is_local(second) && !waiting.is_local(second + 1));
     assert!(!waiting.is_local(0));
+
     waiting.answer_commands([(second, reply(2)), (77, reply(9)), (first, reply(1))]);
     assert!(first_answer.try_recv().is_err(), "told on the callers' thread only");
     waiting.deliver(&mut Vec::new());
@@ -40,6 +41,7 @@ fn what_is_late_leaves_the_table() {
     let (id, mut early) = enter(&waiting, 10, 6).expect("room");
     let (_, mut late_read) = waiting.enter_read(5).expect("room");
     let (_, mut late_lease) = waiting.enter_lease(5).expect("room");
+
     assert_eq!(waiting.expire(5), 6);
     assert_eq!(late.try_recv().expect("told").expect_err("late"), CallError::TimedOut);
     assert_eq!(late_read.try_recv().expect("told"), Err(CallError::TimedOut));
@@ -47,6 +49,7 @@ fn what_is_late_leaves_the_table() {
     assert_eq!(early.try_recv().err(), Some(oneshot::error::TryRecvError::Empty));
     assert_eq!(waiting.commands.lock().room.bytes.taken(), 10);
     assert_eq!(waiting.reads.lock().waiting(), 0);
+
     waiting.answer_commands([(id, reply(1))]);
     waiting.deliver(&mut Vec::new());
     assert!(early.try_recv().expect("answered").is_ok());
@@ -60,9 +63,11 @@ fn reads_share_a_ticket_until_the_node_takes_it() {
     let ticket = ticket.expect("the first asks");
     let (none, mut second) = waiting.enter_read(5).expect("room");
     assert_eq!(none, None);
+
     waiting.close_read_group(ticket);
     let (next, mut third) = waiting.enter_read(5).expect("room");
     assert!(next.is_some_and(|next| next != ticket), "a read after the round began needs its own");
+
     waiting.answer_reads(&[ticket], Ok(()));
     waiting.deliver(&mut Vec::new());
     assert_eq!((first.try_recv(), second.try_recv()), (Ok(Ok(())), Ok(Ok(()))));
@@ -98,13 +103,15 @@ fn full_means_refuse() {
     assert!(own(COMMAND_BYTES_MAX, 5).is_ok());
     let refused = Err(CallError::Refused(Refusal::TooManyRequests));
     assert_eq!(own(1, 5).map(|_| ()), refused);
+
     waiting.expire(5);
     let kept: Vec<_> = (0..COMMANDS_MAX).map(|_| own(1, 9).expect("room")).collect();
     assert_eq!(own(1, 9).map(|_| ()), refused);
     assert_eq!(kept.len(), COMMANDS_MAX);
 }
 
-/// A flood of one connection is refused, in number or in bytes, while the others' commands, leases above all, are taken.
+/// A connection that floods the table, by count or by bytes, is refused. Commands from other connections are still
+/// accepted, above all vital commands such as those for leases.
 #[test]
 fn one_connection_leaves_room_for_others() {
     for bytes in [1, 1 << 20] {
@@ -112,10 +119,12 @@ fn one_connection_leaves_room_for_others() {
         let flood: Vec<_> = std::iter::from_fn(|| enter(&waiting, bytes, 9).ok()).collect();
         let half = (COMMANDS_MAX / 2).min(COMMAND_BYTES_MAX / 2 / bytes);
         assert!((half * 9 / 10..=half).contains(&flood.len()), "{} of {bytes} bytes", flood.len());
+
         for connection in 2..6 {
             assert!(waiting.enter_command(connection, Need::Ordinary, bytes, 9).is_ok());
             assert!(waiting.enter_command(connection, Need::Vital, 10, 9).is_ok());
         }
+
         for (id, _) in flood {
             waiting.forget_command(id);
         }
@@ -124,7 +133,7 @@ fn one_connection_leaves_room_for_others() {
 }
 
 #[test]
-fn a_stop_refuses_everybody() {
+fn a_stop_fails_all_callers() {
     let waiting = Waiting::new(1, 1);
     let (_, mut command) = enter(&waiting, 1, 5).expect("room");
     let (_, mut read) = waiting.enter_read(5).expect("room");

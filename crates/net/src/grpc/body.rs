@@ -1,4 +1,4 @@
-//! What a response carries: one message, a stream of them, or plain HTTP content.
+//! Response bodies: a single gRPC message, a stream of messages, or plain HTTP content.
 
 use crate::grpc::bounds::MessageBounds;
 use crate::grpc::status::{Code, Status, ok_trailers};
@@ -11,54 +11,57 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Framed messages, or a part of one, sent in one piece.
+/// A piece of a streamed reply. It holds whole framed messages, or a part of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// The bytes, gRPC's frame heads included.
+    /// The bytes to send, including gRPC's frame headers.
     pub bytes: Bytes,
-    /// How many messages end in it, for the counters.
+    /// Number of messages that end in this chunk, for metrics.
     pub messages: u64,
 }
 
-/// Where a streamed answer comes from. It is asked for a chunk only when the one before it was handed to the connection,
-/// so a slow receiver slows the source down.
+/// The source of a streamed reply. It is polled for a chunk only after the connection has taken the previous chunk, so
+/// a slow client puts back-pressure on the source.
 pub type ChunkStream = Pin<Box<dyn Stream<Item = Result<Chunk, Status>> + Send>>;
 
-/// A connection without what carries it.
+/// A bidirectional byte stream, independent of its transport.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
-/// What speaks on an HTTP/1 connection once its answer's head is out, until it ends.
+/// A handler that takes over an HTTP/1 connection after the response head is sent, such as a WebSocket. It runs until
+/// the connection ends.
 pub type Successor = Box<dyn FnOnce(Box<dyn Duplex>) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send>;
 
-/// Why content ends before its end: the server stops. The connection breaks off with it, so that nobody takes what came for all there is.
+/// The error that ends a body early because the server stops. It aborts the connection, so that the client cannot
+/// mistake the partial content for a complete response.
 #[derive(Debug, thiserror::Error)]
 #[error("the server stops")]
 pub struct BrokenOff;
 
 /// A response's body.
 pub enum ReplyBody {
-    /// Nothing: the head says it all.
+    /// No body. The response consists of its head alone.
     Empty,
-    /// One framed message, then trailers that say OK.
+    /// One framed message, followed by trailers with the status OK.
     Message(Bytes),
-    /// What is left of [`Self::Message`] when the message is out.
+    /// The state of [`Self::Message`] after the message is sent: only the trailers remain.
     OkTrailers,
-    /// Chunks as they come; then trailers with the outcome, or a reset if a message is incomplete.
+    /// A stream of chunks, followed by trailers with the status. If the chunks end inside a message, the HTTP/2 stream
+    /// is reset instead.
     Stream(ChunkStream, MessageBounds),
     /// Content of a plain HTTP response.
     Content(Bytes),
-    /// Content that comes in pieces, without trailers.
+    /// Plain HTTP content that is streamed in pieces, without trailers.
     Text(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
-    /// The same, which may break off.
+    /// Like [`Self::Text`], but the stream may end with an error.
     Events(Pin<Box<dyn Stream<Item = Result<Bytes, BrokenOff>> + Send>>),
-    /// None: the connection goes on in another protocol.
+    /// No body. The connection switches to another protocol.
     Switched(Successor),
 }
 
 impl ReplyBody {
-    /// The body of a streamed answer.
+    /// Creates the body of a streamed gRPC reply.
     pub fn stream(chunks: ChunkStream) -> Self {
         Self::Stream(chunks, MessageBounds::new(usize::MAX))
     }
@@ -66,9 +69,11 @@ impl ReplyBody {
 
 type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The error that makes hyper reset a stream. Trailers inside a message would reach gRPC-Go's callers as "unexpected EOF".
+/// Returns an error that makes hyper reset the HTTP/2 stream. A reset is needed inside a message, because gRPC-Go would
+/// report trailers at that point as "unexpected EOF".
 fn reset(code: Code) -> BodyError {
-    // gRPC maps these reasons back to the codes. REFUSED_STREAM would stand for Unavailable, but clients repeat writes after it.
+    // gRPC clients map these reasons back to status codes. REFUSED_STREAM would map to Unavailable, but it is not used
+    // because clients then retry writes.
     let reason = match code {
         Code::Canceled | Code::DeadlineExceeded => h2::Reason::CANCEL,
         Code::ResourceExhausted => h2::Reason::ENHANCE_YOUR_CALM,
@@ -124,6 +129,7 @@ impl Body for ReplyBody {
                 None => ok_trailers(),
             },
         };
+
         *body = Self::Empty;
         Poll::Ready(Some(Ok(Frame::trailers(trailers))))
     }
@@ -140,7 +146,8 @@ impl Body for ReplyBody {
         match self {
             Self::Empty | Self::Switched(_) => SizeHint::with_exact(0),
             Self::Content(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            // Exact sizes would make hyper write a content-length, which says nothing to a gRPC client.
+            // Give only a lower bound. An exact size would make hyper send a content-length, which gRPC clients do not
+            // use.
             Self::Message(bytes) => {
                 let mut hint = SizeHint::new();
                 hint.set_lower(bytes.len() as u64);
@@ -151,12 +158,13 @@ impl Body for ReplyBody {
     }
 }
 
-/// An answer that is on its way, of no more than its own size: a box for each kind, since that of the JSON gateway is large.
+/// A future that produces a response. It is boxed so that each kind of request allocates only the size of its own
+/// future. The future of the JSON gateway is large.
 pub type Answering = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
 
 pub const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// A response that is nothing but its status.
+/// Returns a response that has only a status and no message ("Trailers-Only" in gRPC's terms).
 pub fn refused(status: &Status) -> Response<ReplyBody> {
     let mut response = Response::new(ReplyBody::Empty);
     response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT);

@@ -1,36 +1,37 @@
-//! The boundaries of framed messages that pass in pieces.
+//! Tracks the boundaries of gRPC messages in a byte stream that passes in arbitrary pieces.
 
 use crate::grpc::request::FRAME_HEAD_BYTES;
 use crate::grpc::status::{Code, Status};
 
-/// Follows framed messages without holding them.
+/// Tracks where framed messages start and end, without buffering them.
 #[derive(Debug)]
 pub struct MessageBounds {
     bytes_max: u32,
-    /// The bytes of the current frame's head that have passed.
+    /// Number of bytes of the current frame's header that have passed.
     head_bytes: u8,
-    /// The length in the head so far, then the bytes of the message that are to come.
+    /// While the header passes, the part of the length that was read so far. After the header, the number of bytes of
+    /// the message that remain.
     left: u32,
 }
 
 impl MessageBounds {
-    /// For messages of at most `bytes_max`.
+    /// Creates a tracker for messages of at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX), head_bytes: 0, left: 0 }
     }
 
-    /// Whether a message has begun and not ended.
+    /// Returns whether the bytes so far end in the middle of a message.
     pub fn is_inside(&self) -> bool {
         self.head_bytes > 0
     }
 
-    /// Returns how many messages end in the next bytes, or an error if one is too long.
+    /// Consumes the next piece. Returns how many messages end in it, or an error if a message is too long.
     pub fn check(&mut self, mut bytes: &[u8]) -> Result<u64, Status> {
         let mut messages = 0;
         loop {
             while usize::from(self.head_bytes) < FRAME_HEAD_BYTES {
                 let Some((&byte, rest)) = bytes.split_first() else { return Ok(messages) };
-                // The four bytes of the length shift the flag out.
+                // The first byte is the compression flag. The four bytes of the length shift it out of the `u32`.
                 self.left = self.left << 8 | u32::from(byte);
                 self.head_bytes += 1;
                 bytes = rest;

@@ -1,4 +1,4 @@
-//! What a call's request headers say, read in one pass.
+//! Parses the request headers of a gRPC call in a single pass.
 
 use crate::grpc::status::{Code, Status};
 use http::header::{CONTENT_TYPE, HeaderValue};
@@ -9,11 +9,11 @@ use std::time::Duration;
 /// The part of a call's headers that matters to the server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallHead {
-    /// How long the caller waits; `None`: as long as it takes.
+    /// The call's timeout, or `None` if the client waits indefinitely.
     pub timeout: Option<Duration>,
     /// Whether the call must fail at a member that knows no leader (etcd's metadata `hasleader: true`).
     pub require_leader: bool,
-    /// `grpc-encoding`, when it is not `identity`.
+    /// The value of `grpc-encoding`, unless it is `identity`.
     pub encoding: Option<String>,
 }
 
@@ -43,22 +43,23 @@ impl CallHead {
     }
 }
 
-/// Whether a content type is gRPC's: `application/grpc`, alone or with a suffix or a parameter.
+/// Returns whether a content type is `application/grpc`, alone or with a suffix or parameter.
 pub fn is_grpc(content_type: &[u8]) -> bool {
     matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
-/// What a request says that it holds.
+/// Returns the request's content type, or an empty slice if it has none.
 pub fn content_type<B>(request: &Request<B>) -> &[u8] {
     request.headers().get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes)
 }
 
-/// A method has no query: what looks like one is a part of a name that nobody serves.
+/// Returns the request's path including any query. gRPC methods have no query, so a path with a query names an unknown
+/// method.
 pub fn full_path<B>(request: &Request<B>) -> &str {
     request.uri().path_and_query().map_or("", PathAndQuery::as_str)
 }
 
-/// Up to eight digits and a unit.
+/// Parses a `grpc-timeout` value, which consists of up to eight digits and a unit.
 fn parse_timeout(value: &[u8]) -> Option<Duration> {
     let (&unit, digits) = value.split_last()?;
     if digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {

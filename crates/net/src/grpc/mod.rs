@@ -1,7 +1,8 @@
-//! gRPC on top of hyper's HTTP/2: frames, statuses, deadlines, request and reply bodies.
+//! gRPC on top of hyper's HTTP/2: message framing, statuses, deadlines, and the bodies of requests and replies. This
+//! module knows no particular service.
 //!
-//! Knows no service. Written here rather than taken from a library so that error texts, the treatment of bad input and
-//! answers sent piece by piece are exactly those that etcd's clients expect, at the least cost per call.
+//! It is written here instead of taken from a library for two reasons. Error texts, the handling of bad input and
+//! streamed replies must be exactly as etcd's clients expect them, and a call must cost as little as possible.
 
 pub mod body;
 pub mod bounds;

@@ -1,7 +1,8 @@
-//! Taking messages out of a request's body.
+//! Reads gRPC messages from a request body, and decodes and frames messages.
 //!
-//! A message's announced length is judged before its bytes are read, so what a caller announces costs no memory. A client's
-//! message is counted from its first byte until its last part is dropped, also when it was inflated.
+//! The reader checks the announced length of a message before it reads the content, and allocates only as bytes arrive.
+//! So a large announced length alone costs no memory. A client's message counts against the memory bounds from its
+//! first byte until the last slice of it is dropped. The same holds for its decompressed form.
 
 use crate::grpc::gzip;
 use crate::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
@@ -17,41 +18,49 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-/// Flag byte and length in front of each message.
+/// Size of the header before each message: one flag byte and a four-byte length.
 pub const FRAME_HEAD_BYTES: usize = 5;
 
-/// Inflating a byte takes so many times as long as making a byte of an answer.
+/// Cost of decompressing a byte, relative to the cost of producing a byte of a reply.
 const INFLATE_FACTOR: u64 = 2;
 
+/// Resolves when the connection may do large work on this thread. See [`turns`].
 type Turn = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
-/// The messages of one request.
+/// A compressed message that waits for its turn to be decompressed.
+struct Packed {
+    message: Bytes,
+    turn: Turn,
+}
+
+/// Splits the body of one request into messages.
 pub struct MessageReader<B> {
-    /// `None`: nothing more of it matters.
+    /// The request body, or `None` after the message of a unary call was read.
     body: Option<B>,
-    /// No message can announce more than this number holds.
+    /// Maximum length of a message. A `u32` is enough, because the length in a frame header has four bytes.
     message_bytes_max: u32,
-    /// What a caller gets who compresses in a way that is not known here.
+    /// The error for all messages of a request whose `grpc-encoding` is not supported.
     unknown_encoding: Option<Box<Status>>,
+    /// Whether the request's `grpc-encoding` is gzip, so that its messages may be compressed.
     may_be_packed: bool,
-    /// Bytes not taken yet, as they arrived; empty while a message is put together in `partial`.
+    /// Received bytes that are not consumed yet. Empty while a message is being assembled in `partial`.
     buffered: Bytes,
-    /// A message that arrives in pieces: in a box, since most do not. Never holds more than its announced length and the piece that
-    /// completed it.
+    /// Buffer for a message that arrives in pieces. It is boxed because most messages arrive whole. It never holds more
+    /// than the announced length plus the piece that completes the message.
     partial: Option<Box<BytesMut>>,
-    /// The client whose messages these are.
+    /// The connection that is charged for the memory of the messages.
     connection: Option<Opened>,
     arriving: Option<Arriving>,
-    /// A compressed message, and its turn to be inflated.
-    packed: Option<Box<(Bytes, Turn)>>,
-    /// Whether `buffered` is counted.
+    /// The next message, if it is compressed and waits for its turn.
+    packed: Option<Box<Packed>>,
+    /// Whether the bytes in `buffered` are already charged to the connection.
     is_rest_kept: bool,
     is_unary: bool,
     ended: bool,
 }
 
 impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
-    /// `encoding`: what the request's head names for compressed messages.
+    /// Creates a reader. `encoding` is the request's `grpc-encoding` header.
     pub fn new(body: B, message_bytes_max: usize, encoding: Option<String>) -> Self {
         let may_be_packed = encoding.as_deref() == Some(gzip::NAME);
         let unknown_encoding = encoding.filter(|_| !may_be_packed).map(|encoding| {
@@ -74,37 +83,43 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         }
     }
 
-    /// Counts the messages for a client's connection.
+    /// Charges the memory of the messages to a client connection.
     pub fn within(self, connection: Opened) -> Self {
         Self { connection: Some(connection), ..self }
     }
 
-    /// The memory of a message whose rest is to come, in bytes.
+    /// Returns the number of bytes that are allocated for a partly received message.
     pub fn partial_bytes(&self) -> usize {
         self.partial.as_ref().map_or(0, |partial| partial.capacity())
     }
 
-    /// The next message; `None`: the caller said all it had to say. After an error nothing more can be read.
+    /// Polls for the next message. Returns `None` at the end of the request. The reader must not be polled after an
+    /// error.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         loop {
             if let Some(packed) = &mut self.packed {
-                ready!(packed.1.as_mut().poll(cx));
-                let message = std::mem::take(&mut packed.0);
+                ready!(packed.turn.as_mut().poll(cx));
+                let message = std::mem::take(&mut packed.message);
                 self.packed = None;
                 return Poll::Ready(Some(self.inflate(&message)));
             }
+
             match self.take_buffered() {
                 Ok(None) if self.packed.is_some() => continue,
                 Ok(None) => {}
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Err(status) => return Poll::Ready(Some(Err(status))),
             }
+
+            // No whole message is buffered. At the end of the body, any remaining bytes are a truncated message.
             if self.ended {
                 let left = self.held();
                 let broken_off = (!left.is_empty()).then(|| Err(broken_off(self.is_unary, left)));
                 (self.buffered, self.partial) = (Bytes::new(), None);
                 return Poll::Ready(broken_off);
             }
+
+            // Read the next piece. While the reader waits for it, a partial message is charged and can time out.
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
             };
@@ -131,7 +146,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         }
     }
 
-    /// The only message of a unary call. What its caller says behind it takes no memory.
+    /// Returns the single message of a unary call. Any bytes that the client sends after it are discarded and use no
+    /// memory.
     pub async fn unary(&mut self) -> Result<Bytes, Status> {
         self.is_unary = true;
         let message = poll_fn(|cx| self.poll_message(cx)).await;
@@ -153,23 +169,26 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         status
     }
 
-    /// What arrived and was not taken.
+    /// Returns the bytes that have arrived and are not consumed yet.
     fn held(&self) -> &[u8] {
         self.partial.as_deref().map_or(&self.buffered[..], |partial| &partial[..])
     }
 
-    /// Puts a piece to what is there; whether there was room.
+    /// Appends a received piece. Returns false if the memory bound has no room for it.
     fn push(&mut self, data: Bytes) -> bool {
         self.is_rest_kept = false;
         if self.held().is_empty() {
             self.buffered = data;
             return true;
         }
+
         if !self.put_aside(data.len()) {
             return false;
         }
         let partial = self.partial.get_or_insert_default();
         partial.extend_from_slice(&data);
+
+        // An oversized message counts as complete, so that `take_buffered` refuses it.
         let complete = announced(partial).is_some_and(|length| {
             length > self.message_bytes_max as usize || partial.len() >= FRAME_HEAD_BYTES + length
         });
@@ -180,15 +199,17 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         true
     }
 
-    /// Has `partial` hold what waits for its rest, with space for `more` bytes; whether there was room. The piece that arrived may
-    /// be a small part of a large buffer, which would stay with it.
+    /// Moves an incomplete message into `partial`, with capacity for `more` bytes. Returns false if the memory bound
+    /// has no room. The bytes are copied because a received piece may be a small slice of a large buffer, which the
+    /// slice would keep alive.
     fn put_aside(&mut self, more: usize) -> bool {
         let held = self.held();
         let bytes = held.len() + more;
         if bytes <= self.partial.as_ref().map_or(0, |partial| partial.capacity()) {
             return true;
         }
-        // As much again as has arrived, so that what is only announced takes no room.
+
+        // Allocate at most twice the bytes that have arrived, so that an announced length alone takes no memory.
         let whole = announced(held).unwrap_or(0).min(self.message_bytes_max as usize) + FRAME_HEAD_BYTES;
         let bytes = bytes.max(whole.min(2 * bytes));
         if let Some(connection) = &self.connection
@@ -196,12 +217,15 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         {
             return false;
         }
+
         let mut larger = Box::new(BytesMut::with_capacity(bytes));
         larger.extend_from_slice(self.held());
         (self.partial, self.buffered) = (Some(larger), Bytes::new());
         true
     }
 
+    /// Takes the next message from `buffered`. Returns `None` if the message is incomplete, or if it was moved to
+    /// `packed` to wait for its turn.
     fn take_buffered(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(length) = announced(&self.buffered) else {
             return Ok(None);
@@ -213,9 +237,11 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             ));
         }
         if self.buffered.len() < FRAME_HEAD_BYTES + length {
-            // The flag is judged with the whole message, as grpc-go does: an end before it is what went wrong.
+            // Like gRPC-Go, check the flag only when the whole message is there. A truncated message is then reported
+            // as truncated, even if its flag is invalid.
             return Ok(None);
         }
+
         if let Some(status) = &self.unknown_encoding {
             return Err(Status::clone(status));
         }
@@ -228,6 +254,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                 return Err(Status::new(Code::Internal, format!("grpc: received unexpected payload format {flag}")));
             }
         }
+
         let is_packed = self.buffered[0] == 1;
         self.buffered.advance(FRAME_HEAD_BYTES);
         let message = self.buffered.split_to(length);
@@ -235,7 +262,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
         };
 
-        // The rest waits for as long as the client takes no answers.
+        // Charge the message, and also the bytes after it. Those stay buffered for as long as the client does not read
+        // its replies.
         let message = connection.keep_request(message).ok_or(NO_ROOM)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();
@@ -244,12 +272,14 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         }
 
         if is_packed {
-            self.packed = Some(Box::new((message, Box::pin(turns::next(connection.number())))));
+            self.packed = Some(Box::new(Packed { message, turn: Box::pin(turns::next(connection.number())) }));
             return Ok(None);
         }
         Ok(Some(message))
     }
 
+    /// Decompresses a message. For a client connection, this counts as work of the thread's round, and the result is
+    /// charged to the connection.
     fn inflate(&self, message: &[u8]) -> Result<Bytes, Status> {
         let bytes_max = self.message_bytes_max as usize;
         let inflated = gzip::unpacked(message, bytes_max);
@@ -260,7 +290,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
     }
 }
 
-/// What gRPC-Go says of a message that ends before its end.
+/// Returns gRPC-Go's error for a truncated message, of which only the bytes `left` have arrived.
 fn broken_off(is_unary: bool, left: &[u8]) -> Status {
     match (is_unary, left.len() < FRAME_HEAD_BYTES) {
         (true, true) => Status::new(Code::Unknown, "EOF"),
@@ -269,13 +299,13 @@ fn broken_off(is_unary: bool, left: &[u8]) -> Status {
     }
 }
 
-/// The length in a frame's head, when all of the head is there.
+/// Returns the length in the frame header at the start of `bytes`, or `None` if the header is incomplete.
 fn announced(bytes: &[u8]) -> Option<usize> {
     let head = bytes.get(..FRAME_HEAD_BYTES)?;
     Some(u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize)
 }
 
-/// Decodes a message, after a look at its shape.
+/// Validates a message with [`check`], and decodes it.
 pub fn decode<M: Message + Default>(
     bytes: Bytes,
     shape: &'static MessageShape,
@@ -285,7 +315,8 @@ pub fn decode<M: Message + Default>(
     decode_checked(bytes)
 }
 
-/// Looks at a message's shape. Returns the bytes that the decoder takes beside the contents of the fields.
+/// Validates the wire format and the nesting depth of a message. Returns how many bytes the decoder will allocate in
+/// addition to the contents of the fields.
 pub fn check(bytes: &[u8], shape: &'static MessageShape, txn_levels_max: usize) -> Result<usize, Status> {
     shape::check(bytes, shape, txn_levels_max).map_err(|malformed| match malformed {
         Malformed::Wire => unparsable(),
@@ -301,7 +332,7 @@ pub fn check(bytes: &[u8], shape: &'static MessageShape, txn_levels_max: usize) 
 /// Decodes a message that has passed [`check`].
 pub fn decode_checked<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| {
-        // The decoder names this one cause in its text only.
+        // prost has no error kind for invalid UTF-8, so only the text identifies this case.
         if error.to_string().contains("UTF-8") {
             Status::new(Code::Internal, "grpc: error unmarshalling request: string field contains invalid UTF-8")
         } else {
@@ -314,7 +345,7 @@ fn unparsable() -> Status {
     Status::new(Code::Internal, "grpc: error unmarshalling request: proto: cannot parse invalid wire-format data")
 }
 
-/// A message with its frame head, in a buffer of exactly its size.
+/// Encodes a message with its frame header, into a buffer of exactly the required size.
 pub fn framed<M: Message>(message: &M) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(FRAME_HEAD_BYTES + length);
@@ -323,7 +354,7 @@ pub fn framed<M: Message>(message: &M) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// An encoded message behind its frame's head.
+/// Returns an already encoded message with a frame header in front of it.
 pub fn framed_bytes(message: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(FRAME_HEAD_BYTES + message.len());
     put_frame_head(&mut bytes, message.len());
@@ -331,7 +362,7 @@ pub fn framed_bytes(message: &[u8]) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Appends the head of a message of `length` bytes.
+/// Appends the frame header for an uncompressed message of `length` bytes.
 pub fn put_frame_head(out: &mut Vec<u8>, length: usize) {
     let length = u32::try_from(length).expect("messages above gRPC's bound are refused before they are framed");
     out.push(0);
@@ -378,7 +409,7 @@ mod tests {
         assert_eq!(all(reader(bytes, None)).await, expected, "byte by byte");
     }
 
-    /// However long a message says that it is, it takes room for what has arrived, and for as much again at the most.
+    /// A partial message is charged for at most twice the bytes that have arrived, whatever length it announces.
     #[tokio::test]
     async fn what_is_only_announced_takes_no_room() {
         const ANNOUNCED: u32 = 2_000_000;
@@ -394,6 +425,7 @@ mod tests {
             let body = StreamBody::new(futures::stream::iter(frames).chain(futures::stream::pending()));
             let mut reader = MessageReader::new(body, wire.len(), None).within(loads.unattributed());
             assert!(poll_fn(|cx| reader.poll_message(cx)).now_or_never().is_none());
+
             let taken = loads.taken(What::Requests);
             assert!((arrived..=2 * arrived).contains(&taken), "{taken} bytes for {pieces:?}");
             assert!(reader.partial.is_some_and(|partial| partial.capacity() <= taken) && reader.buffered.is_empty());
@@ -403,7 +435,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_wrong_with_a_frame_is_told_as_grpc_go_tells_it() {
+    async fn frame_errors_match_those_of_grpc_go() {
         for (pieces, encoding, code, text) in [
             (
                 vec![&b"\0\0\0\0\x0b"[..]],

@@ -1,7 +1,8 @@
-//! The time and the room that a request has to become complete.
+//! Limits the memory and the time that a partly received request may use.
 //!
-//! Invariants: what arrived takes room, not what was announced; who finds none is refused at once; a request that has some and
-//! does not become complete loses it after a while. The bound is that of [`crate::load`].
+//! A request is charged for the bytes that have arrived, not for the length that it announces. The charge counts
+//! against the bound for requests in [`crate::load`]. If the bound has no room, the request is refused at once. A
+//! request that holds memory and stays incomplete fails after [`ARRIVAL_TIMEOUT`].
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
@@ -12,19 +13,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Sleep;
 
-/// How long a request may take to arrive once its first piece was put aside.
+/// How long a request may take to arrive completely, counted from when its first piece is buffered.
 pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a JSON value or a form may become before it takes room. The bound on calls bounds what is smaller.
+/// A JSON value or form up to this size is not charged. The bound on calls limits the total of such small requests.
 const SMALL_BYTES: usize = 1 << 10;
 
-/// Too much of other requests is arriving.
+/// The status for a request that is refused because requests already hold too much memory.
 pub const NO_ROOM: Status = TOO_MANY_REQUESTS;
 
-/// The rest of a request did not come.
+/// The status for a request that did not arrive completely in time.
 pub const TOO_SLOW: Status = fixed(Code::DeadlineExceeded, "the rest of the request took too long");
 
-/// A request that arrives in pieces.
+/// The memory permit and the deadline of a request that arrives in pieces.
 #[derive(Debug)]
 pub struct Arriving(Box<Begun>);
 
@@ -35,24 +36,25 @@ struct Begun {
 }
 
 impl Arriving {
-    /// Has a request take room for the `bytes` that it has become. Its time begins with the first. Whether there was that
-    /// much.
+    /// Grows the request's permit to a total of `bytes`, and returns whether there was room. The first call creates the
+    /// permit in `this` and starts the timeout.
     pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         if let Some(Self(begun)) = this {
             return begun.held.grow_to(bytes);
         }
+
         let held = connection.take(What::Requests, bytes, || Need::Ordinary);
         *this =
             held.map(|held| Self(Box::new(Begun { held, deadline: Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT)) })));
         this.is_some()
     }
 
-    /// The same for a JSON value or a form, of which a small one takes none.
+    /// Like [`Self::hold`], but for a JSON value or a form, which needs no permit while it is small.
     pub fn hold_text(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         bytes <= SMALL_BYTES || Self::hold(this, connection, bytes)
     }
 
-    /// Ready when the request should be complete.
+    /// Returns `Ready` when the request's deadline has passed.
     pub fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.0.deadline.as_mut().poll(cx)
     }

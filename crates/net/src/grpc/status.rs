@@ -1,4 +1,4 @@
-//! gRPC statuses, and how a call's end is written into trailers.
+//! gRPC statuses, and their encoding in the trailers that end a call.
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
@@ -13,12 +13,12 @@ pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// `grpc-message`, percent-encoded.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// Why a call failed: clients compare both parts.
+/// The error of a failed call. Clients compare both the code and the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Never [`Code::Ok`].
+    /// The status code, which is never [`Code::Ok`].
     pub code: Code,
-    /// etcd's or gRPC-Go's text.
+    /// The error text, as etcd or gRPC-Go words it.
     pub message: Cow<'static, str>,
 }
 
@@ -29,17 +29,18 @@ impl<E: Coded> From<E> for Status {
 }
 
 impl Status {
-    /// A failure.
+    /// Creates an error status.
     pub fn new(code: Code, message: impl Into<Cow<'static, str>>) -> Self {
         Self { code, message: message.into() }
     }
 
-    /// As gRPC-Go prints an error: what etcd gives as the reason why a watcher is refused, and its clients compare.
+    /// Formats the status as gRPC-Go prints an error. etcd sends this text as the reason for refusing a watcher, and
+    /// its clients compare it.
     pub fn go_text(&self) -> String {
         format!("rpc error: code = {} desc = {}", self.code.name(), self.message)
     }
 
-    /// What headers or trailers say of a call's end; `None`: nothing.
+    /// Reads the outcome of a call from headers or trailers. Returns `None` if they have no `grpc-status`.
     pub fn read(headers: &HeaderMap) -> Option<Result<(), Self>> {
         let number = headers.get(GRPC_STATUS)?.to_str().ok().and_then(|text| text.parse::<usize>().ok());
         let code = number.and_then(|number| Code::ALL.get(number).copied()).unwrap_or(Code::Unknown);
@@ -58,7 +59,7 @@ impl Status {
         }
     }
 
-    /// Trailers that say it.
+    /// Returns trailers that carry this status.
     pub fn trailers(&self) -> HeaderMap {
         let mut headers = HeaderMap::with_capacity(2);
         self.write_to(&mut headers);
@@ -66,20 +67,20 @@ impl Status {
     }
 }
 
-/// Trailers of a call that went well.
+/// Returns the trailers of a successful call.
 pub fn ok_trailers() -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(1);
     headers.insert(GRPC_STATUS, HeaderValue::from_static(Code::Ok.digits()));
     headers
 }
 
-/// gRPC's percent-encoding: everything but printable ASCII, and the percent sign itself.
+/// Applies gRPC's percent-encoding, which escapes the percent sign and all bytes that are not printable ASCII.
 fn percent_encoded(text: &str) -> HeaderValue {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     HeaderValue::try_from(percent_encode(text.as_bytes(), ESCAPED).to_string()).expect("only printable ASCII is left")
 }
 
-/// The text again; what is no escape stands for itself, as gRPC demands.
+/// Decodes a percent-encoded message. Invalid escapes are kept as they are, as gRPC requires.
 pub fn percent_decoded(value: &[u8]) -> String {
     percent_decode(value).decode_utf8_lossy().into_owned()
 }
