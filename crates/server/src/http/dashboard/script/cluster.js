@@ -1,0 +1,158 @@
+// This file polls the cluster and shows its state, facts, alarms and warnings. Each poll also refreshes the open view.
+
+/** A poll waits this long for slow members before it shows the others. */
+const LOOK_WAIT_MS = 1500;
+
+/** @type {Record<string, string>} */
+const GONE = {
+  unreachable: "is unreachable",
+  "does not answer": "does not answer",
+  "not confirmed": "is not confirmed: the server at its URL is cut off, is catching up or belongs to another cluster",
+};
+
+/** @type {Record<string, string>} */
+const ALARMS = {
+  NOSPACE: "The storage quota is used up. The cluster refuses writes until space is free and the alarm is disarmed.",
+  CORRUPT: "The member's data differs from the data of other members.",
+};
+
+/** @typedef {Seen & { status: StatusReply, last: Look }} Answering */
+
+let isTicking = false;
+
+/**
+ * A member that has a status also has a look, because `lookAt` sets both.
+ * @param {Seen} seen
+ * @returns {seen is Answering}
+ */
+const isAnswering = seen => Boolean(seen.status);
+
+/** @param {[name: string, value: Content][]} facts */
+function showFacts(facts) {
+  renew(
+    $("facts"),
+    facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value))),
+  );
+}
+
+/** @param {Answering[]} known */
+function alarmsOf(known) {
+  const found = known
+    .flatMap(({ status }) => status.errors || [])
+    .flatMap(text => [...text.matchAll(/memberID:(\d+)\s+alarm:(\w+)/g)]);
+  return [
+    ...new Set(found.map(([, id, alarm]) => `Alarm ${alarm} at member ${nameOf(id)}. ${ALARMS[alarm] || ""}`.trim())),
+  ];
+}
+
+function showCluster() {
+  const all = [...members.values()].sort((one, other) =>
+    (one.member.name || "").localeCompare(other.member.name || "", "en", { numeric: true }),
+  );
+  const known = all.filter(isAnswering);
+  /** @param {(seen: Answering) => number} figure */
+  const highest = figure => Math.max(0, ...known.map(figure));
+
+  // The member at the page's own address decides which members count as running.
+  const home = known.find(seen => seen.base === "");
+  const peers = new Set((home ? [home] : known).flatMap(seen => [...seen.last.metrics.peers]));
+  /** @param {Seen} seen */
+  const isLinked = seen => peers.has(hex(seen.member.ID));
+
+  // Other members may reach a member whose client URLs serve gRPC only (--listen-client-http-urls) or lead the browser
+  // elsewhere.
+  for (const seen of all) {
+    seen.isElsewhere = ["unreachable", "not confirmed"].includes(seen.failure ?? "") && !seen.last && isLinked(seen);
+  }
+  for (const seen of all) if (seen.isElsewhere) seen.lostAt = undefined;
+
+  const term = highest(({ status }) => Number(status.raftTerm));
+  const leader = known.find(({ status }) => Number(status.raftTerm) === term && status.leader && status.leader !== "0")
+    ?.status.leader;
+  const revision = highest(({ status }) => Number(status.header.revision));
+  isLeaderless = !leader;
+
+  const newestIndex = highest(({ status }) => Number(status.raftIndex));
+  const rows = all.map(seen => memberRow(seen, leader, newestIndex));
+  fill("members", rows, "no members");
+  drawCharts();
+  if (!known.length) {
+    showState("no connection", "bad");
+    say("failure", isHomeStrange ? STRANGE_HOME : "No member answers. The page keeps trying.");
+    say("warnings", "");
+    return;
+  }
+
+  showFacts([
+    ["Leader", leader ? nameOf(leader) : "none"],
+    ["Term", count(term)],
+    ["Revision", count(revision)],
+    ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
+    ["Leases", count(highest(({ last }) => last.metrics.sums.quorate_leases || 0))],
+    ["Cluster ID", element("code", {}, hex(known[0].status.header.cluster_id))],
+  ]);
+
+  const away = all.filter(seen => seen.failure && !seen.isElsewhere);
+  const alarms = alarmsOf(known);
+  say("alarms", alarms.join("\n"));
+
+  const warnings = away.map(({ member, failure = "" }) => {
+    const served =
+      member.ID === homeId && answering !== homeId
+        ? ` It served this page. The page reads from member ${nameOf(answering)} instead. To change keys, open that member's dashboard.`
+        : "";
+    return `Member ${nameOf(member.ID)} ${GONE[failure] || `refuses this page: ${failure}`}.${served}`;
+  });
+  const unlinked = home ? known.filter(seen => seen.member.ID !== home.member.ID && !isLinked(seen)) : [];
+  for (const { member } of unlinked) {
+    warnings.push(`Member ${nameOf(present(home).member.ID)} has no connection to member ${nameOf(member.ID)}.`);
+  }
+  if (isHomeStrange) warnings.push(STRANGE_HOME);
+  for (const seen of known) {
+    const share = inUse(seen) / quotaOf(seen);
+    if (share >= QUOTA_WARNING && share < Infinity) {
+      warnings.push(`Member ${seen.member.name} uses ${Math.floor(share * 100)}% of its storage quota.`);
+    }
+  }
+  say("warnings", warnings.join("\n"));
+
+  say(
+    "failure",
+    leader ? "" : "The cluster has no leader. It refuses writes, and keys on this page may be out of date.",
+  );
+  if (!leader) showState("no leader", "bad");
+  else if (alarms.length) showState("alarm", "bad");
+  else if (away.length || unlinked.length) {
+    showState(`${away.length + unlinked.length} of ${all.length} not reachable`, "warn");
+  } else if (isHomeStrange) showState("reload needed", "warn");
+  else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
+  else showState("healthy", "good");
+
+  if (watch?.base !== undefined && failing.has(watch.base)) watch.connection?.abort();
+  if (place.view === "leases") showLeases();
+  if (place.view !== "keys") return;
+  if (listing?.hasFailed) browse();
+  followKey(revision);
+}
+
+/** Polls the cluster once. */
+async function tick() {
+  if (needsLogin || isTicking) return;
+  isTicking = true;
+
+  try {
+    const answer = await call("/v3/cluster/member/list", {}).catch(error => {
+      if (error instanceof Refused) throw error;
+    });
+    if (answer) takeMembers(answer.members || []);
+
+    await Promise.race([Promise.all([...members.values()].map(lookAt)), delay(LOOK_WAIT_MS)]);
+    if (!needsLogin) showCluster();
+  } catch (error) {
+    if (needsLogin) return;
+    showState("refused", "bad");
+    say("failure", reason(error));
+  } finally {
+    isTicking = false;
+  }
+}

@@ -1,0 +1,194 @@
+// This file shows the chosen key on the keys page: its value, its earlier versions and any unsaved text.
+
+const VERSIONS_MAX = 50;
+const HISTORY_BYTES_MAX = 4 << 20;
+/** After a conflict, Save is disabled for this long. */
+const READ_MS = 1000;
+
+/**
+ * @typedef {object} Chosen
+ * @property {string} name The name is "" for a new key, and when no key is chosen.
+ * @property {Uint8Array} [key] Only a v3 key has this field.
+ * @property {number} seenAt The panel is up to date at this revision of the store.
+ * @property {KeyValue} [kv]
+ * @property {Uint8Array} [value]
+ * @property {boolean} [isRead] A member answered the request for this key.
+ */
+
+/**
+ * @typedef {object} Edit
+ * @property {string} text
+ * @property {string} begun The user began with this text.
+ * @property {boolean} isEscaped Each \xNN in the text stands for one byte.
+ * @property {Int64} revision Save succeeds only if the key still has this revision.
+ * @property {boolean} [hasConflict]
+ */
+
+/**
+ * The panel shows this key.
+ * @type {Chosen | undefined}
+ */
+let chosen;
+/** Each new read of the chosen key increases this number, so that replies to an earlier read are dropped. */
+let keyTurn = 0;
+let isNew = false;
+
+/**
+ * This map keeps unsaved texts while the user looks at other keys. The name "" stands for a new key.
+ * @type {Map<string, Edit>}
+ */
+const edits = new Map();
+
+/** Scrolls to the panel, which is below the list on narrow screens. */
+const showPanel = () =>
+  $("key").scrollIntoView({ block: matchMedia("(max-width: 800px)").matches ? "start" : "nearest" });
+
+/** Reads and shows the key of the current place. */
+async function openKey(note = "") {
+  const turn = ++keyTurn;
+  const name = isNew ? "" : place.key;
+  chosen = { name, key: name && place.api === "v3" ? typed(name) : undefined, seenAt: Infinity };
+  $("history").replaceChildren();
+  $("older").hidden = true;
+  if (!name) return showKey(isNew ? "" : "Choose a key.");
+
+  try {
+    if (place.api === "v2") {
+      const node = await nodeOfV2(name);
+      if (turn !== keyTurn) return undefined;
+      Object.assign(chosen, { value: utf8(node.value || "") });
+      showKey("");
+      $("key-facts").textContent =
+        `Changed at index ${node.modifiedIndex}, created at index ${node.createdIndex}${node.ttl ? `, ${node.ttl} s left` : ""}. The page only reads v2 keys.`;
+      return undefined;
+    }
+
+    const key = present(chosen.key);
+    const { kv, revision } = await newest(key);
+    if (turn !== keyTurn) return undefined;
+
+    Object.assign(chosen, { kv, value: kv && bytesOf(kv.value), seenAt: revision, isRead: true });
+    if (edits.has(name) && edits.get(name)?.revision !== (kv?.mod_revision || "0")) return conflict(kv);
+    showKey(note || (kv ? "" : "This key does not exist."));
+    if (kv) await showHistory(turn, key, kv);
+  } catch (error) {
+    if (turn !== keyTurn || needsLogin) return undefined;
+    if (!(error instanceof Refused)) chosen.seenAt = 0;
+    showKey(reason(error), true);
+  }
+  return undefined;
+}
+
+/**
+ * Draws the panel from `chosen` and `edits`.
+ * @param {string} note
+ */
+function showKey(note, isRefusal = false) {
+  const { name, kv, value } = present(chosen);
+  const edit = edits.get(name);
+  const isEditing = edit && (name || isNew) && place.api === "v3";
+
+  $("key-title").replaceChildren(isNew ? "New key" : "Key ", isNew ? "" : element("code", {}, name));
+  say("key-note", note);
+  $("key-note").className = isRefusal ? "refusal" : "soft";
+  $("key-facts").textContent = kv
+    ? `Revision ${kv.mod_revision}, version ${kv.version}, ${size(present(value).length)}${kv.lease ? `, lease ${hex(kv.lease)}` : ""}`
+    : "";
+  $("key-actions").hidden = !name || place.api !== "v3" || Boolean(isEditing);
+  $("edit").hidden = $("delete").hidden = !kv;
+
+  // While the user edits, the stored value appears only if it is not the value that the user began with.
+  $("value").hidden = !value || Boolean(isEditing && edit.revision === kv?.mod_revision && !edit.hasConflict);
+  $("value").textContent = value ? cut(value) || "(empty)" : "";
+
+  $("editor").hidden = !isEditing;
+  if (!isEditing) return;
+  $("editor-name-label").hidden = !isNew;
+  $("editor-name").disabled = !isNew;
+  if ($("editor-value").value !== edit.text) $("editor-value").value = edit.text;
+  $("editor-hint").textContent = edit.isEscaped
+    ? "This value has bytes that are no plain text. Each \\xNN stands for one byte."
+    : kv?.lease
+      ? "The key keeps its lease."
+      : "";
+}
+
+/**
+ * Reads and shows the earlier versions of a key, newest first.
+ * @param {number} turn
+ * @param {Uint8Array} key
+ * @param {KeyValue} kv
+ */
+async function showHistory(turn, key, { mod_revision, version }) {
+  let note = "";
+  let revision = BigInt(mod_revision) - 1n;
+  let left = Number(version) - 1;
+  let read = 0;
+  $("older").hidden = !left;
+
+  try {
+    for (let rows = 0; left > 0; left--) {
+      if (rows++ === VERSIONS_MAX || read > HISTORY_BYTES_MAX) {
+        note = "Older versions are not shown.";
+        break;
+      }
+
+      const { kvs: [kv] = [] } = await range({ key: base64(key), revision: String(revision) });
+      if (turn !== keyTurn) return;
+
+      const value = bytesOf(kv.value);
+      read += value.length;
+      $("history").append(row([kv.mod_revision, "number"], bytesText(cut(value))));
+      revision = BigInt(kv.mod_revision) - 1n;
+    }
+  } catch (error) {
+    note = /compacted/.test(messageOf(error)) ? "Older versions were compacted." : reason(error);
+  }
+
+  if (turn === keyTurn) $("history-note").textContent = note;
+}
+
+/**
+ * Reads the chosen key again if the store has changed, or if no member answered the last read.
+ * @param {number} revision
+ */
+async function followKey(revision) {
+  if (!chosen?.key || revision <= chosen.seenAt || $("save").disabled) return;
+
+  const mine = chosen;
+  const turn = keyTurn;
+  const answer = await newest(chosen.key).catch(() => undefined);
+  if (turn !== keyTurn || !answer) return;
+
+  const { kv } = answer;
+  mine.seenAt = revision;
+  if (mine.isRead && kv?.mod_revision === mine.kv?.mod_revision) return;
+  if (edits.has(mine.name)) conflict(kv);
+  else openKey(kv || !mine.isRead ? "" : "This key was deleted.");
+}
+
+/**
+ * Shows the stored value beside the user's text. Save is disabled for a moment, so that a click that was meant for the
+ * earlier state does not replace a value that the user has not seen.
+ * @param {KeyValue | undefined} kv
+ */
+function conflict(kv) {
+  $("save").disabled = true;
+  setTimeout(() => {
+    $("save").disabled = false;
+  }, READ_MS);
+
+  const mine = present(chosen);
+  const edit = present(edits.get(mine.name));
+  Object.assign(mine, { kv, value: kv && bytesOf(kv.value) });
+  Object.assign(edit, { revision: kv?.mod_revision || "0", hasConflict: true });
+
+  $("history").replaceChildren();
+  if (kv) showHistory(++keyTurn, present(mine.key), kv);
+  showKey(
+    kv
+      ? "Another client changed this key. Its value is below, followed by your text. Save replaces it."
+      : "Another client deleted this key. Save creates it again, without a lease.",
+    true,
+  );
+}

@@ -1,0 +1,75 @@
+// This file logs the user in and out.
+
+let lastUser = "";
+
+/** Forgets the token, removes the user's keys and leases from the page, and shows the login form. */
+function askLogin() {
+  if (needsLogin) return;
+  token = "";
+  needsLogin = true;
+
+  closeWatch();
+  $("confirm").close();
+  listing = chosen = undefined;
+  browseTurn++;
+  keyTurn++;
+
+  for (const id of [
+    "facts",
+    "members",
+    "keys",
+    "crumbs",
+    "history",
+    "value",
+    "leases",
+    "lease-count",
+    "key-title",
+    "key-facts",
+    "keys-note",
+    "key-note",
+    "history-note",
+    "user",
+  ]) {
+    $(id).replaceChildren();
+  }
+  for (const field of [$("prefix"), $("editor-name"), $("editor-value")]) field.value = "";
+  for (const id of ["alarms", "warnings", "failure"]) say(id, "");
+
+  $("logout").hidden = true;
+  $("login").hidden = false;
+  showState("login needed", "warn");
+  route();
+  $("login-name").focus();
+}
+
+$("login-form").onsubmit = async event => {
+  event.preventDefault();
+  const name = $("login-name").value;
+  const password = $("login-password").value;
+  $("login-password").value = "";
+  say("login-failure", "");
+
+  try {
+    token = (await askHome("/v3/auth/authenticate", { name, password })).token;
+    needsLogin = false;
+
+    // After an expired login, the same user finds unsaved texts again.
+    if (name !== lastUser) edits.clear();
+    lastUser = name;
+
+    $("login").hidden = true;
+    $("logout").hidden = false;
+    $("user").textContent = name;
+    route();
+    await tick();
+  } catch (error) {
+    say("login-failure", reason(error));
+    $("login-password").focus();
+  }
+};
+
+$("logout").onclick = () => {
+  go({ prefix: "", key: "" });
+  edits.clear();
+  askLogin();
+};

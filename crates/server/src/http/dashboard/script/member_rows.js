@@ -1,0 +1,86 @@
+// This file builds the rows of the table of members on the cluster page.
+
+/** The page warns when a member uses this share of its storage quota. */
+const QUOTA_WARNING = 0.8;
+
+/**
+ * @param {Seen} seen
+ * @param {Int64 | undefined} leader
+ * @returns {[state: string, tone: Tone]}
+ */
+function stateOf(seen, leader) {
+  const { member, status, failure } = seen;
+  if (!member.name && !status) return ["not started", "warn"];
+  if (seen.isElsewhere) {
+    return [failure === "unreachable" ? "runs; no page at its URLs" : "runs; URLs not confirmed", "good"];
+  }
+  if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
+  if (status.isLearner) return ["learner", "warn"];
+  return member.ID === leader ? ["leader", "leader"] : ["follower", "good"];
+}
+
+/**
+ * @param {Seen} seen
+ * @returns {Cell}
+ */
+function dataCell(seen) {
+  const used = inUse(seen);
+  const quota = quotaOf(seen);
+  if (!(quota > 0 && quota < 2 ** 60)) return [size(used), small("no quota"), ""];
+
+  const meter = element("meter", {
+    max: quota,
+    low: quota * QUOTA_WARNING,
+    high: quota * 0.95,
+    optimum: 0,
+    value: used,
+    "aria-label": "Share of the quota",
+  });
+  return [`${size(used)} of ${size(quota)}`, meter, ""];
+}
+
+/**
+ * @param {Seen} seen
+ * @param {Int64 | undefined} leader
+ * @param {number} newest This is the highest log index of all members.
+ */
+function memberRow(seen, leader, newest) {
+  const { member, status, last, lostAt } = seen;
+  const [state, tone] = stateOf(seen, leader);
+  const sums = last?.metrics.sums;
+  const sample = seen.samples.at(-1);
+
+  const name = [member.name || "-", small((member.clientURLs || []).join(" ")), ""];
+  const id = element("code", {}, hex(member.ID));
+  const pill = [
+    element("span", { className: `pill ${tone}` }, state),
+    ...(lostAt && tone === "bad" ? [small(`since ${clock(lostAt)}`)] : []),
+    "",
+  ];
+  if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
+
+  const behind = newest - Number(status.raftAppliedIndex);
+  const slow = sums?.etcd_debugging_mvcc_slow_watcher_total;
+  const made = row(
+    name,
+    pill,
+    [count(status.raftAppliedIndex), small(behind > 0 ? `${count(behind)} behind` : ""), "number"],
+    dataCell(seen),
+    [sums?.quorate_disk_free_bytes === undefined ? "-" : size(sums.quorate_disk_free_bytes), "number"],
+    [
+      sample ? sample.requests.toFixed(1) : "-",
+      ...(sample && sample.failed >= 0.05 ? [small(`${sample.failed.toFixed(1)} failed`)] : []),
+      "number",
+    ],
+    [
+      sums ? count(sums.etcd_debugging_mvcc_watcher_total) : "-",
+      ...(slow ? [element("small", { className: "slow" }, `${count(slow)} slow`)] : []),
+      "number",
+    ],
+    [sums?.process_start_time_seconds ? duration(Date.now() / 1000 - sums.process_start_time_seconds) : "-", "number"],
+    [last?.metrics.version || "-", small(`API of etcd ${status.version}`), ""],
+    id,
+  );
+  if (member.ID === leader) made.className = "lead";
+  return made;
+}

@@ -1,0 +1,105 @@
+// This file keeps the list of members up to date and collects each member's status and samples.
+
+/**
+ * Loads the hour of measurements that each member keeps. They fill the charts after a reload or a pause of the page.
+ * @param {Seen} seen
+ * @param {string} base
+ */
+async function loadHistory(seen, base) {
+  const response = await request(`${base}/dashboard/history`, { headers: authorization() });
+  // The next look asks again. If the token has expired, the next call shows the login form.
+  seen.lacksHistory = response.status === 401;
+  if (!response.ok) return;
+
+  /** @type {HistoryReply} */
+  const { interval_seconds: interval, columns, rows } = await response.json();
+  if (!rows.length) return;
+
+  const now = Date.now() / 1000;
+  const newest = present(rows.at(-1))[0];
+  // The newest row is at most one interval old, unless the clocks of the member and this machine differ.
+  const shift = newest > now || newest < now - 2 * interval ? now - newest : 0;
+  const samples = rows.map(values => {
+    const entries = columns.map((column, at) => [column, values[at] ?? undefined]);
+    /** @type {HistoryRow} */
+    const sample = Object.fromEntries(entries);
+    return { ...sample, from: sample.time + shift - interval, to: sample.time + shift };
+  });
+
+  // The member's samples replace the page's own samples of the same time.
+  const [first, last] = [samples[0].from, present(samples.at(-1)).to];
+  seen.samples = [
+    ...seen.samples.filter(sample => sample.to <= first),
+    ...samples,
+    ...seen.samples.filter(sample => sample.from >= last - interval / 2 && sample.to > last),
+  ];
+}
+
+/**
+ * Looks at one member. A member that hangs keeps its last state until the look times out, and delays no other member.
+ * @param {Seen} seen
+ */
+async function lookAt(seen) {
+  if (seen.isAsked) return;
+  seen.isAsked = true;
+
+  let failure = "unreachable";
+  const { ID } = seen.member;
+  const urls = basesOf(seen.member).sort((one, other) => Number(other === seen.base) - Number(one === seen.base));
+  for (const base of new Set(ID === homeId ? ["", ...urls] : urls)) {
+    try {
+      const look = await check(base);
+      const { last } = seen;
+      if (look.id !== ID) continue;
+      const status = await ask(base, "/v3/maintenance/status", {});
+      if (status.header.member_id !== ID) continue;
+
+      const sample = last && sampleOf(last, look);
+      if (sample) seen.samples.push(sample);
+      if (seen.lacksHistory || !(last && look.at - last.at < RECENT_SECONDS)) {
+        await check(base)
+          .then(() => loadHistory(seen, base))
+          .catch(() => {});
+      }
+      seen.samples = seen.samples.filter(sample => sample.to > look.at - 3700);
+
+      Object.assign(seen, { base, status, last: look, failure: "", lostAt: undefined, isAsked: false });
+      failing.delete(base);
+      return;
+    } catch (error) {
+      failing.add(base);
+
+      if (error instanceof Stranger && base === (seen.base ?? base)) failure = "not confirmed";
+      if (isTimeout(error)) failure = "does not answer";
+      if (error instanceof Refused) failure = isLoginRefusal(error) ? "login needed" : error.message;
+      // A member that refuses or hangs does so at its other URLs, too.
+      if (error instanceof Refused || (isTimeout(error) && base === seen.base)) break;
+    }
+  }
+
+  Object.assign(seen, { status: undefined, failure, lostAt: seen.lostAt || new Date(), isAsked: false });
+}
+
+/**
+ * Replaces the list of members, and keeps the records of the members that stay.
+ * @param {Member[]} listed
+ */
+function takeMembers(listed) {
+  for (const member of listed) {
+    const seen = members.get(member.ID) || { samples: [] };
+    members.set(member.ID, Object.assign(seen, { member }));
+  }
+
+  for (const id of members.keys()) if (!listed.some(member => member.ID === id)) members.delete(id);
+}
+
+/** @param {Int64} id */
+const nameOf = id => members.get(id)?.member.name || hex(id);
+
+/** @param {Seen} seen */
+const quotaOf = ({ status, last }) =>
+  Number(last?.metrics.sums.etcd_server_quota_backend_bytes || status?.dbSizeQuota || 0);
+
+/** @param {Seen} seen */
+const inUse = ({ status, last }) =>
+  Number(last?.metrics.sums.etcd_mvcc_db_total_size_in_use_in_bytes || status?.dbSizeInUse || 0);

@@ -1,0 +1,55 @@
+// This file shows the view that the page's address names.
+
+/**
+ * Shows a group of links, each of which sets one field of the place.
+ * @param {string} id
+ * @param {"api" | "range"} name
+ * @param {Record<string, string>} texts This table maps each value to the text of its link.
+ */
+function choice(id, name, texts) {
+  const links = Object.entries(texts).map(([value, text]) => {
+    const change = { [name]: value, ...(name === "api" ? { prefix: "", key: "" } : {}) };
+    return element("a", { href: linkTo(change), ...current(place[name] === value) }, text);
+  });
+  $(id).replaceChildren(...links);
+}
+
+function route() {
+  const before = place;
+  const hadFocus = document.activeElement?.closest("nav, tbody")?.id;
+  place = placeOf(location.hash);
+
+  for (const [view, id] of Object.entries(VIEWS)) {
+    $(id).hidden = needsLogin || view !== place.view;
+    const link = $(`to-${view}`);
+    link.href = linkTo({ view });
+    if (view === place.view) link.setAttribute("aria-current", "page");
+    else link.removeAttribute("aria-current");
+  }
+  $("views").hidden = $("pause").hidden = needsLogin;
+
+  choice("ranges", "range", RANGES);
+  choice("apis", "api", { v3: "v3", v2: "v2" });
+  if (hadFocus === "ranges" || hadFocus === "apis") {
+    /** @type {HTMLElement} */ ($(hadFocus).querySelector("[aria-current]")).focus();
+  }
+
+  drawCharts();
+  if (needsLogin) return;
+  if (place.view === "leases") showLeases();
+  if (place.view !== "keys") return;
+
+  const isElsewhere = place.api !== before.api || place.prefix !== before.prefix;
+  if (isElsewhere || !listing) browse(hadFocus === "keys" || hadFocus === "crumbs");
+  else markChosen();
+  if (place.api !== before.api || place.key !== before.key || !chosen) {
+    openKey();
+    if (place.key) showPanel();
+  }
+}
+
+window.onhashchange = () => {
+  if (isNew) chosen = undefined;
+  isNew = false;
+  route();
+};
