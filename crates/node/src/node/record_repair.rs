@@ -58,7 +58,7 @@ impl Node {
         if self.record_repair.asked == others.len() {
             // Every member has been asked once. Try to hand over, because another leader would not have to wait for
             // these records.
-            self.consensus.transfer_leader(0);
+            self.transfer_leader(0);
         }
 
         let to = others[self.record_repair.asked % others.len()];

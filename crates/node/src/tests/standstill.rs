@@ -2,6 +2,7 @@
 
 use super::cluster::{Cluster, Letter, put};
 use crate::api::Input;
+use quorate_proto::quoratepb::RecordName;
 
 /// Size of each written value, in bytes.
 const VALUE_BYTES: usize = 512 << 10;
@@ -188,4 +189,18 @@ fn a_snapshot_that_could_not_be_built_is_asked_for_again() {
     wants_build(&mut cluster);
     cluster.input(1, Input::SnapshotBuilt(None));
     wants_build(&mut cluster);
+}
+
+/// The store of such a leader applies nothing, and another leader would not have to wait for the records.
+#[test]
+fn a_leader_that_gets_no_copy_of_a_broken_record_hands_over() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(1, Input::RecordsWanted(vec![RecordName { main: 2, sub: 0 }]));
+
+    // Each of the two others has one election timeout to send the record.
+    for _ in 0..25 {
+        cluster.tick_all();
+    }
+    assert!(matches!(cluster.leader(), Some(2 | 3)), "{:?} leads", cluster.leader());
 }
