@@ -144,7 +144,10 @@ impl Compaction {
                 more => more?,
             };
         }
-        Ok(self.rewrite)
+
+        // A compaction or a defragmentation may have been queued during the rewrite.
+        let can_begin = !log.is_rewriting() && (!self.jobs.is_empty() || self.is_thorough);
+        Ok(self.rewrite || can_begin)
     }
 }
 

@@ -187,3 +187,23 @@ fn on_nfs_a_store_is_replaced_while_it_is_read() {
     receiver.checkpoint().unwrap();
     assert_eq!(disk.list_folders("store").unwrap().len(), 1);
 }
+
+/// The apply thread stops its background work when a step reports that nothing is left, and a physical compaction waits for that work.
+#[test]
+fn a_compaction_that_arrives_during_a_rewrite_is_finished() {
+    for steps in 0..200 {
+        let mut store = open(&Arc::new(MemoryDisk::new()));
+        for index in 1..=200 {
+            let key = if index % 4 == 0 { index } else { 0 };
+            apply(&mut store, index, put(&key.to_string(), "value"));
+        }
+        apply(&mut store, 201, Operation::Compact(CompactionRequest { revision: 150, physical: true }));
+        for _ in 0..steps {
+            store.maintain(1_024).unwrap();
+        }
+
+        apply(&mut store, 202, Operation::Compact(CompactionRequest { revision: 190, physical: true }));
+        while store.maintain(1_024).unwrap() {}
+        assert_eq!(store.reader().compacted_revision(), 190, "after {steps} steps");
+    }
+}
