@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
 const EDGES: [(&str, &[&str]); 21] = [
     // The forms of text that users know from etcd's tools.
-    ("quorate-text", &[]),
+    ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
     ("quorate-dns", &[]),
     ("quorate-profile", &[]),
@@ -28,41 +28,41 @@ const EDGES: [(&str, &[&str]); 21] = [
     (TESTING, &["quorate-proto", "quorate-disk", "quorate-store"]),
     ("quorate-node", &["quorate-proto", "quorate-store"]),
     // etcd's backend file is made of the store, and read into one.
-    ("quorate-backend", &["quorate-text", "quorate-proto", "quorate-store"]),
+    ("quorate-etcd-files", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
     // A data folder is a store, a log and their places; both the server and the offline tools need it.
-    ("quorate-folder", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node", "quorate-backend"]),
+    ("quorate-datadir", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node", "quorate-etcd-files"]),
     // A backup is the store and its log in pieces; where these lie is another crate's.
-    ("quorate-backup", &["quorate-text", "quorate-proto", "quorate-store", "quorate-node"]),
-    ("quorate-depot", &["quorate-backup"]),
+    ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node"]),
+    ("quorate-object-storage", &["quorate-backup"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
-    ("quorate-net", &["quorate-text", "quorate-proto"]),
+    ("quorate-net", &["quorate-go-compat", "quorate-proto"]),
     // A running member without its client port.
     (
         "quorate-member",
         &[
-            "quorate-text",
+            "quorate-go-compat",
             "quorate-net",
             "quorate-proto",
             "quorate-store",
             "quorate-node",
-            "quorate-folder",
+            "quorate-datadir",
             "quorate-dns",
         ],
     ),
     (
         "quorate-server",
         &[
-            "quorate-text",
+            "quorate-go-compat",
             "quorate-net",
             "quorate-member",
             "quorate-profile",
             "quorate-proto",
             "quorate-store",
             "quorate-node",
-            "quorate-backend",
-            "quorate-folder",
+            "quorate-etcd-files",
+            "quorate-datadir",
             "quorate-backup",
-            "quorate-depot",
+            "quorate-object-storage",
             "quorate-dns",
         ],
     ),
@@ -70,20 +70,20 @@ const EDGES: [(&str, &[&str]); 21] = [
         "quorate-cli",
         &[
             "quorate-net",
-            "quorate-text",
+            "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
-            "quorate-backend",
-            "quorate-folder",
+            "quorate-etcd-files",
+            "quorate-datadir",
             "quorate-backup",
-            "quorate-depot",
+            "quorate-object-storage",
             "quorate-dns",
         ],
     ),
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
     ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
-    ("quorate-fuzz", &["quorate-text", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
+    ("quorate-fuzz", &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
     ("xtask", &[]),

@@ -5,7 +5,7 @@
 use crate::catalog::{Run, Stretch};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{BaseName, Name};
-use quorate_text::Moment;
+use quorate_go_compat::Moment;
 use std::collections::BTreeSet;
 
 /// An order may go on for so long after the next one of its cluster has begun, s.

@@ -10,8 +10,8 @@
 //! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken after
 //! the newest change inside.
 
+use quorate_go_compat::Moment;
 use quorate_proto::quoratepb::BackupOrder;
-use quorate_text::Moment;
 
 const BASE: &str = "base";
 const LOG: &str = "log";

@@ -10,8 +10,8 @@ use std::{fs, io};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use quorate_text::io_text;
-use quorate_text::word;
+use quorate_go_compat::io_text;
+use quorate_go_compat::word;
 
 /// How a child ended without success.
 #[derive(Debug, PartialEq, Eq)]

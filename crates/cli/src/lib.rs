@@ -23,7 +23,7 @@ pub mod v2;
 pub use command_line::Called;
 pub use command_line::complete::{BRIEF_QUESTION, Offer, QUESTION};
 pub use command_line::manual::{Page, write as write_manual};
-pub use quorate_text::word::argument;
+pub use quorate_go_compat::word::argument;
 
 /// The manual's pages of `quorate ctl` and `quorate utl`, one for each command; and those of `quorate backup`.
 pub fn manual_pages() -> Vec<Page> {

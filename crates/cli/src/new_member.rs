@@ -2,11 +2,11 @@
 //!
 //! Invariant: `--wal-dir` names the folder that a member is started with.
 
-use quorate_folder::build::Built;
-use quorate_folder::initial_cluster::NewCluster;
-use quorate_folder::layout::Folders;
-use quorate_text::flags::{Flag, Kind, Values};
-use quorate_text::word;
+use quorate_datadir::build::Built;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::layout::Folders;
+use quorate_go_compat::flags::{Flag, Kind, Values};
+use quorate_go_compat::word;
 use std::path::PathBuf;
 
 pub(crate) const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "Path to the output data directory");

@@ -10,7 +10,7 @@
 use std::fmt::Arguments;
 use std::io::{Error, ErrorKind, Write};
 
-use quorate_text::word;
+use quorate_go_compat::word;
 
 /// What a shell says of a program that wrote to a pipe without a reader (SIGPIPE).
 pub(crate) const READER_GONE: i32 = 141;

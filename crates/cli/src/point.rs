@@ -1,6 +1,6 @@
 //! A point in history as people name it: a revision, or a time.
 
-use quorate_text::{parse_duration, parse_time, quote, word};
+use quorate_go_compat::{parse_duration, parse_time, quote, word};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The value of a flag that takes a revision or a time.
@@ -36,7 +36,7 @@ pub(crate) fn unix_s(text: &str) -> Result<i64, String> {
 
 /// The time of day, s since 1970.
 pub(crate) fn now_s() -> i64 {
-    quorate_text::since_1970_ns(SystemTime::now()) / 1_000_000_000
+    quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 
 fn neither(text: &str) -> String {

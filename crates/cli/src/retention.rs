@@ -1,8 +1,8 @@
 //! `--keep`, `--keep-hourly` and `--keep-daily`, which `ctl backup start` and `backup prune` share.
 
+use quorate_go_compat::duration_text;
+use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::quoratepb::BackupRetention;
-use quorate_text::duration_text;
-use quorate_text::flags::{Flag, Kind, Values};
 use std::time::Duration;
 
 pub(crate) const KEEP: Flag = Flag::new("keep", Kind::Duration, "How long every revision is kept (at first 168h)");

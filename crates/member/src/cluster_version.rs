@@ -5,12 +5,12 @@
 
 use crate::backend::Backend;
 use crate::peer::{Fetched, Transport, fetch};
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::version::{self, major_minor};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{ClusterVersionSet, DowngradeSet};
 use quorate_store::downgrade::{MinorVersion, next_version};
-use quorate_text::urls::parse as parse_url;
 use std::time::Duration;
 use tokio::time::sleep;
 

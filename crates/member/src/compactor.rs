@@ -6,11 +6,11 @@
 
 use crate::backend::Backend;
 use crate::board::CallError;
+use quorate_go_compat::duration_text;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
-use quorate_text::duration_text;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 

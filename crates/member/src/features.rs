@@ -3,7 +3,7 @@
 //! Owns the reading of the flag in Go's words. Which gate means anything here is decided where it is asked for. The
 //! invariant: a gate that etcd 3.7 does not know stops the start.
 
-use quorate_text::parse_bool;
+use quorate_go_compat::parse_bool;
 
 /// How far etcd stands behind a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -77,7 +77,11 @@ pub async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second:
         match pass(&reader, &metrics, bytes_per_second).await {
             Ok(bytes) => {
                 metrics.scrub.passes.increment();
-                tracing::debug!(bytes, took = quorate_text::duration_text(started.elapsed()), "all records are whole");
+                tracing::debug!(
+                    bytes,
+                    took = quorate_go_compat::duration_text(started.elapsed()),
+                    "all records are whole"
+                );
             }
             Err(_) => metrics.scrub.broken.increment(),
         }

@@ -13,8 +13,8 @@ mod sampling;
 
 use journal::Journal;
 use parking_lot::Mutex;
-use quorate_text::Moment;
-use quorate_text::io_text;
+use quorate_go_compat::Moment;
+use quorate_go_compat::io_text;
 use reading::ReadOutput;
 use rotation::RotatingFile;
 use sampling::Sampler;

@@ -8,8 +8,8 @@ use crate::grpc::status::{Code, Status};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::{Buf, BytesMut};
 use prost::encoding::decode_varint;
+use quorate_go_compat::json::{Escapes, put_string};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
-use quorate_text::json::{Escapes, put_string};
 use std::io::Write;
 
 /// The bytes are no message of their type: an error of this program.

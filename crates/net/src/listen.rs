@@ -7,7 +7,7 @@ use crate::client_threads::ClientThreads;
 use crate::socket::{Bound, ListeningSocket, UnixSocketFile};
 use crate::tls::{Accepted, Security, TlsAcceptor, handshakes_max};
 use anyhow::Context;
-use quorate_text::urls::Address;
+use quorate_go_compat::urls::Address;
 use rustix::process::{Resource, getrlimit};
 use socket2::{SockRef, TcpKeepalive};
 use std::io;

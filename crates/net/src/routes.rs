@@ -1,7 +1,7 @@
 //! What a path of the JSON gateway means. The table in [`quorate_proto::method`] names the routes of each method.
 
+use quorate_go_compat::percent::percent_decode;
 use quorate_proto::method::{Method, Property};
-use quorate_text::percent::percent_decode;
 use std::borrow::Cow;
 
 /// What etcd's older clients put in front of the paths instead of [`ROOT`].

@@ -5,6 +5,7 @@
 
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
+use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
     CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, SEED_HEADER, VERSION_HEADER, fetch,
 };
@@ -13,7 +14,6 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_store::downgrade::MinorVersion;
 use quorate_store::feature_level::FeatureLevel;
 use quorate_store::store::EMPTY_SEED;
-use quorate_text::urls::{Address, parse as parse_url};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;

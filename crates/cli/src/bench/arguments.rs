@@ -612,7 +612,7 @@ pub(super) fn parse_rate(text: &str) -> Result<f64, String> {
 
 /// A number and its unit, as in `500ms`, `1.5s`, `2m` or `1h`.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
-    let duration = quorate_text::parse_duration(text).map_err(|_| "write a number and a unit: ms, s, m or h")?;
+    let duration = quorate_go_compat::parse_duration(text).map_err(|_| "write a number and a unit: ms, s, m or h")?;
     if duration < Duration::from_millis(1) || duration > DURATION_MAX {
         return Err("must be from 1ms to 720h".to_owned());
     }

@@ -2,7 +2,7 @@
 //!
 //! It owns the rounding and the units, not where the numbers come from.
 
-use quorate_text::count;
+use quorate_go_compat::count;
 
 /// Three significant digits, and all digits before the point; nothing at all is `0`.
 pub(crate) fn decimal(number: f64) -> String {
@@ -53,7 +53,7 @@ pub(crate) fn median(values: &[f64]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_text::counted;
+    use quorate_go_compat::counted;
 
     #[test]
     fn counts_have_commas() {

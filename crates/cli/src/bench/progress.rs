@@ -4,7 +4,7 @@
 //! and the user wants it.
 
 use super::figures;
-use quorate_text::count;
+use quorate_go_compat::count;
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 

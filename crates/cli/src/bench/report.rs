@@ -8,7 +8,7 @@ use super::run::Measurement;
 use super::schedule::{Limit, Pace};
 use super::table::Table;
 use super::tally::Series;
-use quorate_text::{count, counted};
+use quorate_go_compat::{count, counted};
 use serde_json::{Value, json};
 use std::fmt::Write;
 

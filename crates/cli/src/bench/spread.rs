@@ -5,7 +5,7 @@
 
 use super::figures::{decimal, median};
 use super::table::Table;
-use quorate_text::counted;
+use quorate_go_compat::counted;
 use serde_json::{Value, json};
 
 /// The middle and the ends of the values of all rounds.

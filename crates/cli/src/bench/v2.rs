@@ -14,7 +14,7 @@ use crate::ctl::transport::{Target, Tls, dial_for_http1};
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_text::percent::escaped;
+use quorate_go_compat::percent::escaped;
 use std::sync::Arc;
 use tonic::{Code, Status};
 

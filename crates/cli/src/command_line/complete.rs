@@ -6,7 +6,7 @@
 
 use super::select::{find, first_word, flags_of};
 use super::tree::Command;
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 /// The hidden command by which a shell asks; the words behind it are those of the command line up to the cursor.
 pub const QUESTION: &str = "__complete";

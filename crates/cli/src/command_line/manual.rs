@@ -5,8 +5,8 @@
 
 use super::tree::Command;
 use super::usage::{shown_from_above, words};
-use quorate_text::flags::{Flag, Kind};
-use quorate_text::io_text;
+use quorate_go_compat::flags::{Flag, Kind};
+use quorate_go_compat::io_text;
 use std::io;
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by `quorate_text`.
+//! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by `quorate_go_compat`.
 //!
 //! Not here: what a command does. The invariant: [`Tree`](tree::Command) is the only description of a tool's commands;
 //! parsing, help and error texts are all read off it, so they cannot disagree.

@@ -5,9 +5,9 @@
 
 use super::tree::Command;
 use super::usage;
-use quorate_text::flags::{Fault, Flag, Kind, Values};
-use quorate_text::word;
-use quorate_text::{backquote, quote};
+use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
+use quorate_go_compat::word;
+use quorate_go_compat::{backquote, quote};
 use strsim::levenshtein;
 
 /// How far a misspelt word may be from a command's name to be suggested, in edits.

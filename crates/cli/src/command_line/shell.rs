@@ -5,9 +5,9 @@
 
 use super::complete::{BRIEF_QUESTION, QUESTION};
 use super::tree::Command;
-use quorate_text::flags::Hint;
-use quorate_text::quote;
-use quorate_text::word;
+use quorate_go_compat::flags::Hint;
+use quorate_go_compat::quote;
+use quorate_go_compat::word;
 
 /// The scripts, by the names of shells that `completion` takes.
 const SCRIPTS: [(&str, &str); 4] = [("bash", BASH), ("zsh", ZSH), ("fish", FISH), ("powershell", POWER_SHELL)];

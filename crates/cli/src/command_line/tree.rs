@@ -4,7 +4,7 @@
 //! the children of one command, and only commands without children do something.
 
 use futures::future::LocalBoxFuture;
-use quorate_text::flags::{Flag, Hint};
+use quorate_go_compat::flags::{Flag, Hint};
 
 /// A command, with what it needs to be found, explained and run. `Action` is what the tool runs for it.
 pub(crate) struct Command<Action: 'static> {

@@ -4,8 +4,8 @@
 //! feed.
 
 use super::tree::Command;
-use quorate_text::flags::Flag;
-use quorate_text::flags_help;
+use quorate_go_compat::flags::Flag;
+use quorate_go_compat::flags_help;
 
 /// What `--help` prints for the last command of the path.
 pub(crate) fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {

@@ -9,7 +9,7 @@ use super::print::Printer;
 use super::settings::{self, Settings, World};
 use super::transport::look_up;
 use crate::command_line::tree::{AsyncAction, Command};
-use quorate_text::flags::Values;
+use quorate_go_compat::flags::Values;
 
 /// The command path under this program's own name.
 pub(crate) const OWN_PROGRAM: &str = "quorate ctl";

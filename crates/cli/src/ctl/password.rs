@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::ctl::failure::Failure;
 use crate::ctl::print::write_out;
-use quorate_text::word;
+use quorate_go_compat::word;
 
 /// Shows a prompt and reads a line.
 ///

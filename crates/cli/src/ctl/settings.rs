@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::failure::Failure;
 use super::print::Format;
 use super::transport::{Discovery, Tls, TlsFiles, Verification, ignore_plain};
-use quorate_text::flags::{Flag, Hint, Kind, Values};
-use quorate_text::{duration_text, parse_duration};
+use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
+use quorate_go_compat::{duration_text, parse_duration};
 
 /// The variables' prefix.
 const VARIABLE_PREFIX: &str = "ETCDCTL_";

@@ -19,7 +19,7 @@ use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_L
 use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
 use members::{MEMBER, OWN_MEMBER};
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, REGISTER};
 use utility::{CHECK, COMPLETION, HELP, MAKE_MIRROR, MAN, OPTIONS, VERSION};
 

@@ -1,7 +1,7 @@
 //! The kinds of commands that the tree holds.
 
 use crate::ctl::failure::Failure;
-use quorate_text::flags::Values;
+use quorate_go_compat::flags::Values;
 
 /// The command path under this program's own name.
 pub(super) const OWN_PROGRAM: &str = "quorate utl";

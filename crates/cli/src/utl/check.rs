@@ -3,9 +3,9 @@
 use super::folders::{folders, path};
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Format;
-use quorate_folder::check::{Report, check as check_folder};
-use quorate_folder::layout::Folders;
-use quorate_text::flags::Values;
+use quorate_datadir::check::{Report, check as check_folder};
+use quorate_datadir::layout::Folders;
+use quorate_go_compat::flags::Values;
 use serde_json::json;
 
 pub(super) fn check(values: &Values) -> Result<(), Failure> {
@@ -76,7 +76,7 @@ fn json_text(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_folder::check::Finding;
+    use quorate_datadir::check::Finding;
 
     #[test]
     fn findings_say_where_what_and_what_to_do() {

@@ -10,7 +10,7 @@ use crate::command_line::tree::Command;
 use crate::command_line::{Called, complete, manual, shell};
 use crate::ctl::client::API_VERSION;
 use crate::ctl::failure::Failure;
-use quorate_text::flags::Values;
+use quorate_go_compat::flags::Values;
 
 pub(crate) fn manual_pages() -> Vec<manual::Page> {
     manual::pages(&ROOT, OWN_PROGRAM)

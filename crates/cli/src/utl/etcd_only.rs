@@ -6,8 +6,8 @@
 use super::folders::{io_text, path};
 use super::log;
 use crate::ctl::failure::Failure;
-use quorate_folder::layout::Folders;
-use quorate_text::flags::Values;
+use quorate_datadir::layout::Folders;
+use quorate_go_compat::flags::Values;
 
 /// The releases that a member can report. Its data is the same for both.
 const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];

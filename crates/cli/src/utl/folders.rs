@@ -3,8 +3,8 @@
 use crate::ctl::failure::Failure;
 use crate::new_member;
 pub(super) use crate::new_member::{folders, folders_text, next_step, path};
-use quorate_folder::initial_cluster::NewCluster;
-use quorate_text::flags::Values;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_go_compat::flags::Values;
 
 /// The cluster that the flags of a restore describe.
 pub(super) fn cluster(values: &Values) -> Result<NewCluster, Failure> {
@@ -22,7 +22,7 @@ pub(super) fn revision_bump(values: &Values) -> Result<u64, Failure> {
 
 /// The operating system's word on a path, as Go says it.
 pub(super) fn io_text(what: &str, path: &str, error: &std::io::Error) -> String {
-    format!("{what} {path}: {}", quorate_text::io_text::reason(error))
+    format!("{what} {path}: {}", quorate_go_compat::io_text::reason(error))
 }
 
 /// Refuses a file that is not there.

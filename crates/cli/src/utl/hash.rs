@@ -5,8 +5,8 @@ use super::output;
 use super::snapshot::open_sound;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Format;
-use quorate_backend::hash::hash_kv;
-use quorate_text::flags::Values;
+use quorate_etcd_files::hash::hash_kv;
+use quorate_go_compat::flags::Values;
 
 pub(super) fn hash(values: &Values) -> Result<(), Failure> {
     let file = &values.words[0];

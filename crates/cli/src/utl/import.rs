@@ -4,9 +4,9 @@ use super::folders::{cluster, folders, next_step, path, revision_bump};
 use crate::ctl::failure::Failure;
 use crate::new_member::seed_note;
 use crate::progress::Progress;
-use quorate_folder::import::import as import_folder;
+use quorate_datadir::import::import as import_folder;
+use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::V2Record;
-use quorate_text::flags::Values;
 
 pub(super) fn import(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {

@@ -2,7 +2,7 @@
 //!
 //! Not here: what is said. The invariant: they go to the standard error, so that the standard output is the answer alone.
 
-use quorate_text::Moment;
+use quorate_go_compat::Moment;
 use serde_json::Value;
 use std::time::SystemTime;
 

@@ -1,8 +1,8 @@
 //! `utl`: the command line for the files of a stopped member, the same as etcdutl 3.7.4 to everyone who calls or reads
 //! it, and what etcdutl has no command for.
 //!
-//! Not here: anything that speaks to a running member (`ctl`), and the work on files (`quorate_folder`,
-//! `quorate_backend`). The invariant: a command that is listed works, and one that changes something says what.
+//! Not here: anything that speaks to a running member (`ctl`), and the work on files (`quorate_datadir`,
+//! `quorate_etcd_files`). The invariant: a command that is listed works, and one that changes something says what.
 
 mod action;
 mod backup;

@@ -5,9 +5,9 @@
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Format;
 use crate::ctl::print::table::draw;
-use quorate_backend::hash::FileHash;
-use quorate_backend::status::Status;
-use quorate_text::size_text;
+use quorate_etcd_files::hash::FileHash;
+use quorate_etcd_files::status::Status;
+use quorate_go_compat::size_text;
 use serde_json::Value;
 
 /// One figure of an answer, with its name in each form.

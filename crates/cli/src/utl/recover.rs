@@ -5,11 +5,11 @@
 use super::folders::{folders, folders_text, path};
 use crate::ctl::failure::Failure;
 use crate::progress::Progress;
-use quorate_folder::build::ensure_vacant;
-use quorate_folder::initial_cluster::NewCluster;
-use quorate_folder::layout::Folders;
-use quorate_folder::recover::{Outlook, survey};
-use quorate_text::flags::Values;
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::layout::Folders;
+use quorate_datadir::recover::{Outlook, survey};
+use quorate_go_compat::flags::Values;
 use std::io::{BufRead, IsTerminal, Write};
 
 /// The server's own default.

@@ -7,12 +7,12 @@ use super::output;
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Format;
 use crate::progress::Progress;
-use quorate_backend::bbolt::Reader;
-use quorate_backend::status::status as status_of;
-use quorate_folder::build::ensure_vacant;
-use quorate_folder::reading_disk::ReadingFile;
-use quorate_folder::restore::{HashCheck, restore as restore_file};
-use quorate_text::flags::Values;
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::reading_disk::ReadingFile;
+use quorate_datadir::restore::{HashCheck, restore as restore_file};
+use quorate_etcd_files::bbolt::Reader;
+use quorate_etcd_files::status::status as status_of;
+use quorate_go_compat::flags::Values;
 use serde_json::Value;
 
 /// Where etcdutl's code says what a restore says.
@@ -25,7 +25,7 @@ const MARKING: &str = "snapshot/v3_snapshot.go:404";
 
 /// Opens a backend file and looks at every page.
 pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
-    quorate_folder::layout::ensure_no_note(&path(word))?;
+    quorate_datadir::layout::ensure_no_note(&path(word))?;
     let file = ReadingFile::open(&path(word)).map_err(|error| Failure::failed(io_text("open", word, &error)))?;
     let reader = Reader::open(file).map_err(|error| Failure::failed(error.to_string()))?;
     reader

@@ -7,7 +7,7 @@ use super::{bbolt, check, etcd_only, hash, import, recover, snapshot};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(super) const BUMP_REVISION: Flag =
     Flag::new("bump-revision", Kind::Uint, "How much to increase the latest revision after restore");

@@ -5,9 +5,9 @@ use super::context::{Context, name_and_password};
 use super::http::{Answer, Asked, Client};
 use super::listing::expect_json;
 use super::show::{print, text};
+use quorate_go_compat::percent::escaped;
+use quorate_go_compat::word;
 use quorate_store::v2::clean_url;
-use quorate_text::percent::escaped;
-use quorate_text::word;
 use serde_json::{Value, json};
 
 fn page(kind: &str, name: &str) -> String {

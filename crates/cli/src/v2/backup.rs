@@ -1,14 +1,14 @@
 //! `backup`: a copy of a member's data folder, as the start of a cluster of its own. The member may run.
 //!
-//! Not here: how a folder is read and made (`quorate_folder`). The invariant: the copy has another cluster's identity, so that it
+//! Not here: how a folder is read and made (`quorate_datadir`). The invariant: the copy has another cluster's identity, so that it
 //! can be started beside the member that it was taken from.
 
 use super::Exit;
 use super::context::Context;
-use quorate_folder::build::ensure_vacant;
-use quorate_folder::initial_cluster::NewCluster;
-use quorate_folder::layout::Folders;
-use quorate_folder::recover::survey_in_use;
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::layout::Folders;
+use quorate_datadir::recover::survey_in_use;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -9,7 +9,7 @@ use super::keys::{Change, change, request, with_form};
 use super::show::{self, is_dir, print, text};
 use super::watch::{Events, listen};
 use super::{Exit, SERVER};
-use quorate_text::word;
+use quorate_go_compat::word;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;

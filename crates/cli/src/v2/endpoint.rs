@@ -3,7 +3,7 @@
 use super::Exit;
 use super::flags::Given;
 use crate::ctl::transport::{Discovery, ignore_plain, look_up};
-use quorate_text::quote;
+use quorate_go_compat::quote;
 
 /// Where etcdctl looks when nobody says anything.
 const DEFAULT: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";

@@ -2,8 +2,8 @@
 //!
 //! Not here: which flags there are (`tree`). The invariant: a word behind `--` is never a flag.
 
-use quorate_text::go_flags::{Reader, brief};
-use quorate_text::{duration_text, parse_bool, parse_duration, parse_int};
+use quorate_go_compat::go_flags::{Reader, brief};
+use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use super::flags::{Flag, Kind};
 use super::tree::{Command, Doing, FLAGS};
-use quorate_text::quote;
+use quorate_go_compat::quote;
 
 /// The release whose command line this is.
 const VERSION: &str = "3.4.23";

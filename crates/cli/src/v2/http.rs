@@ -12,7 +12,7 @@ use hyper::client::conn::http1;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use quorate_text::alert_text;
+use quorate_go_compat::alert_text;
 use rand::seq::SliceRandom;
 use serde_json::Value;
 use std::error::Error;
@@ -304,7 +304,7 @@ fn broken_off(error: &hyper::Error) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_text::percent::escaped;
+    use quorate_go_compat::percent::escaped;
 
     #[test]
     fn faults_are_told_in_the_clients_words() {

@@ -4,9 +4,9 @@ use super::context::Context;
 use super::http::Asked;
 use super::show::{self, Reply, is_dir, text};
 use super::{Exit, SERVER, USAGE};
+use quorate_go_compat::percent::escaped;
+use quorate_go_compat::word;
 use quorate_store::v2::clean;
-use quorate_text::percent::escaped;
-use quorate_text::word;
 use std::io::Read;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::http::Asked;
 use super::listing::{expect_json, listed, urls};
 use super::show::{print, text};
-use quorate_text::urls::parse;
+use quorate_go_compat::urls::parse;
 use serde_json::{Value, json};
 
 pub(super) async fn list(context: Context) -> Result<(), Exit> {

@@ -4,7 +4,7 @@ use super::http::Answer;
 use super::{Exit, SERVER};
 use crate::ctl::print::json::{list, object, with};
 use crate::ctl::print::write_out;
-use quorate_text::json::go_string;
+use quorate_go_compat::json::go_string;
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 

@@ -6,7 +6,7 @@ use super::http::Asked;
 use super::keys::{key_of, request};
 use super::show::{self, Reply, is_dir, text};
 use crate::ctl::interrupt::Interrupt;
-use quorate_text::word;
+use quorate_go_compat::word;
 use std::pin::pin;
 use std::process::Stdio;
 use tokio::process::Command;

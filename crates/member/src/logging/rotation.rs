@@ -7,7 +7,7 @@
 use crate::logging::LogRotation;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use quorate_text::Moment;
+use quorate_go_compat::Moment;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};

@@ -1,7 +1,7 @@
-//! How long the log's disk takes, as metrics. The disk itself is `quorate_folder`'s.
+//! How long the log's disk takes, as metrics. The disk itself is `quorate_datadir`'s.
 
 use super::DiskTimes;
-use quorate_folder::disk::DiskTimer;
+use quorate_datadir::disk::DiskTimer;
 use std::time::Duration;
 
 impl DiskTimer for DiskTimes {

@@ -9,7 +9,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Microseconds since 1970 by this member's clock.
 pub(super) fn now_microseconds() -> i64 {
-    quorate_text::since_1970_ns(SystemTime::now()) / 1_000
+    quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000
 }
 
 /// How far a peer's clock was ahead of this member's when it showed `shown`, which arrived at `now` after a way of `took` to the

@@ -6,10 +6,10 @@ use super::{
 };
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
+use quorate_go_compat::urls::Address;
 use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer, handshake_text};
 use quorate_store::feature_level::FeatureLevel;
-use quorate_text::urls::Address;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::sync::Arc;

@@ -10,6 +10,10 @@ use super::reminder::Reminder;
 use super::snapshot;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use quorate_go_compat::{
+    duration_text,
+    urls::{Address, parse as parse_url},
+};
 use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;
@@ -17,10 +21,6 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};
 use quorate_store::reader::StoreReader;
 use quorate_store::store::EMPTY_SEED;
-use quorate_text::{
-    duration_text,
-    urls::{Address, parse as parse_url},
-};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

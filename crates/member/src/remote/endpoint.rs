@@ -12,10 +12,10 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use quorate_go_compat::urls::Address;
 use quorate_net::grpc::request::framed;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::method::Method;
-use quorate_text::urls::Address;
 use std::convert::Infallible;
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn requests_name_their_endpoint() {
-        let endpoint = Endpoint::new(quorate_text::urls::parse_endpoint("https://[::1]:2", false).expect("good"));
+        let endpoint = Endpoint::new(quorate_go_compat::urls::parse_endpoint("https://[::1]:2", false).expect("good"));
         assert_eq!(endpoint.uri("/a.B/C").to_string(), "https://[::1]:2/a.B/C");
     }
 }

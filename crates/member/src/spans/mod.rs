@@ -178,7 +178,7 @@ impl OpenSpan {
 }
 
 fn now_nanoseconds() -> u64 {
-    quorate_text::since_1970_ns(SystemTime::now()).unsigned_abs()
+    quorate_go_compat::since_1970_ns(SystemTime::now()).unsigned_abs()
 }
 
 /// `00-<trace id>-<span id>-<flags>`, in small hex. A later version may go on behind that.

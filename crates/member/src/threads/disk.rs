@@ -8,9 +8,9 @@ use crate::mailbox::Mailbox;
 use crate::metrics::Metrics;
 use crate::shutdown::or_die;
 use crate::tasks::queue::Receiver;
+use quorate_go_compat::duration_text;
 use quorate_node::api::{Input, Persist};
 use quorate_node::wal::Wal;
-use quorate_text::duration_text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

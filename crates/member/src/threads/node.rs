@@ -17,10 +17,10 @@ use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, StoreWork};
 use crate::threads::disk::DiskTask;
 use crate::waiting::Waiting;
+use quorate_go_compat::duration_text;
 use quorate_node::Node;
 use quorate_node::api::{Effect, Input, NodeStatus};
 use quorate_store::reader::StoreReader;
-use quorate_text::duration_text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -2,8 +2,8 @@
 
 use http::HeaderMap;
 use http::header::{HeaderName, HeaderValue};
+use quorate_go_compat::percent::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use quorate_proto::code::Coded;
-use quorate_text::percent::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use std::borrow::Cow;
 
 pub use quorate_proto::code::Code;

@@ -216,7 +216,7 @@ impl TlsAcceptor {
         let revoked = self.sources.revoked();
         match shown.iter().find(|names| revoked.contains(&names.serial)) {
             Some(names) => {
-                let serial = quorate_text::hex(&names.serial);
+                let serial = quorate_go_compat::hex(&names.serial);
                 Err(format!("transport: certificate serial {serial} revoked"))
             }
             None => Ok(()),

@@ -4,7 +4,7 @@
 use super::certificate::{CertificateNames, name_text};
 use crate::socket::Remote;
 use parking_lot::Mutex;
-use quorate_text::{alert_text, io_text};
+use quorate_go_compat::{alert_text, io_text};
 use rustls::{CertificateError, Error, InvalidMessage, PeerIncompatible};
 use std::io;
 use std::net::IpAddr;

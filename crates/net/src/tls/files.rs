@@ -1,7 +1,7 @@
 //! Reading certificates, keys, authorities and revocations from files. Every error names its file.
 
 use super::relaxed::{Place, relax};
-use quorate_text::io_text;
+use quorate_go_compat::io_text;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{PemObject, SectionKind};

@@ -9,7 +9,8 @@ use crate::request::{Authorized, Door, Gate, Origin, Stopping};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http_body_util::Full;
-use quorate_folder::member_ids::added_member_id;
+use quorate_datadir::member_ids::added_member_id;
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::Promotion;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
@@ -26,7 +27,6 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_store::error::Error;
 use quorate_store::outcome::ReplyBody;
-use quorate_text::urls::parse as parse_url;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -4,6 +4,7 @@ use crate::api::header::header_only;
 use crate::api::kv::unexpected;
 use crate::request::Authorized;
 use bytes::Bytes;
+use quorate_go_compat::duration_text;
 use quorate_member::metrics::Histogram;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
 use quorate_net::grpc::request::framed;
@@ -22,7 +23,6 @@ use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::SHORTAGE;
 use quorate_store::reader::upkeep::shown;
 use quorate_store::times::Unknown;
-use quorate_text::duration_text;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 

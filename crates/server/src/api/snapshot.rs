@@ -6,7 +6,7 @@
 
 use crate::request::{Authorized, Reply, SNAPSHOTS_KIB_MAX};
 use bytes::Bytes;
-use quorate_backend::export::Export;
+use quorate_etcd_files::export::Export;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::request::put_frame_head;

@@ -119,7 +119,7 @@ fn jwt(settings: &BTreeMap<&str, &str>, unknown: &mut Vec<String>) -> Result<Jwt
     let ttl = match given("ttl") {
         None => TTL_DEFAULT,
         Some(text) => {
-            let nanoseconds = quorate_text::parse_nanoseconds(text).map_err(|_| INVALID_OPTIONS)?;
+            let nanoseconds = quorate_go_compat::parse_nanoseconds(text).map_err(|_| INVALID_OPTIONS)?;
             Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0))
         }
     };

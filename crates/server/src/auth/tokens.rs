@@ -82,5 +82,5 @@ impl Tokens {
 /// What may be logged of a token: enough to find it again, nothing to use it with.
 pub(crate) fn fingerprint(token: &[u8]) -> String {
     let hash = digest::digest(&digest::SHA256, token);
-    quorate_text::hex(&hash.as_ref()[..8])
+    quorate_go_compat::hex(&hash.as_ref()[..8])
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use http::StatusCode;
 use prost::Message;
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::JoinRequest;
-use quorate_text::urls::parse as parse_url;
 use ring::hmac::{self, HMAC_SHA256, Key};
 
 /// The default of `--initial-cluster-token`, which many clusters share.

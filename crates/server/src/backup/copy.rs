@@ -6,8 +6,8 @@ use quorate_backup::depot::DepotError;
 use quorate_backup::piece::Press;
 use quorate_backup::retention::{Pruned, prune};
 use quorate_backup::ship::{Now, Shipper};
-use quorate_depot::{Purpose, open};
 use quorate_net::thread::work_behind;
+use quorate_object_storage::{Purpose, open};
 use quorate_proto::quoratepb::BackupOrder;
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -91,7 +91,7 @@ fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Resul
     let press = &mut Press { key: backup.member.key.clone(), random: rand::make_rng::<StdRng>() };
     let bytes = base::write(&depot, order, backup.member.cluster_id, &moment, unix_s(&backup.backend), press)?;
 
-    let (revision, took) = (moment.checkpoint().revision, quorate_text::duration_text(started.elapsed()));
+    let (revision, took) = (moment.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));
     tracing::info!(revision, bytes, took, "copied the store to the backup");
     Ok(())
 }

@@ -13,7 +13,7 @@ pub(crate) use order::{Refusal, start, stop};
 use quorate_backup::health::Health;
 use quorate_backup::key::Key;
 use quorate_backup::ship::{End, Member};
-use quorate_folder::layout::Folders;
+use quorate_datadir::layout::Folders;
 use quorate_member::backend::Backend;
 use quorate_member::beat;
 use quorate_member::peer::Transport;
@@ -63,7 +63,8 @@ impl BackupSettings {
 
 /// Whether a place has a copy of a cluster's store. An order without a manifest may be any cluster's.
 pub(crate) fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Result<bool, String> {
-    let depot = quorate_depot::open(url, quorate_depot::Purpose::Upload).map_err(|error| error.to_string())?;
+    let depot = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
+        .map_err(|error| error.to_string())?;
     let runs = quorate_backup::catalog::survey(&depot).map_err(|error| error.to_string())?;
 
     let is_own =

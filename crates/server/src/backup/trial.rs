@@ -5,7 +5,7 @@ use quorate_backup::depot::{Depot, DepotError};
 use quorate_backup::key::id_of;
 use quorate_backup::ship::shortened;
 use quorate_backup::trial;
-use quorate_depot::{Purpose, open};
+use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupReport, BackupTrial};

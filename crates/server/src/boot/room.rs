@@ -4,7 +4,7 @@
 //! So the member keeps a file that is given up then, and made again once there is room. Without it the disk's last bytes would go
 //! to whatever was written last.
 
-use quorate_folder::layout::{Folders, WAL_SEGMENT_BYTES};
+use quorate_datadir::layout::{Folders, WAL_SEGMENT_BYTES};
 use quorate_member::beat;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{File, read_dir, remove_file};

@@ -1,8 +1,8 @@
 //! How the first members find each other: the flags about discovery, and every rule between them.
 
 use super::given::Lookup;
+use quorate_go_compat::urls::{Address, parse_endpoint};
 use quorate_net::tls::TlsSettings;
-use quorate_text::urls::{Address, parse_endpoint};
 use std::fmt;
 use std::time::Duration;
 

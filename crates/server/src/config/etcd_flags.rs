@@ -3,7 +3,7 @@
 
 use super::FLAGS;
 use super::table::Kind;
-use quorate_text::parse_nanoseconds;
+use quorate_go_compat::parse_nanoseconds;
 
 /// Names and defaults; `None`: the help prints none.
 const FLAGS_OF_ETCD: &[(&str, Option<&str>)] = &[

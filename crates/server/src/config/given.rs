@@ -1,8 +1,8 @@
 //! What was given for the flags: the values, reading them by their kind, and remarks about them for the log.
 
 use super::table::default_of;
-use quorate_text::urls::{self, Address};
-use quorate_text::{duration_text, parse_bool, parse_duration, parse_int, parse_nanoseconds, parse_uint};
+use quorate_go_compat::urls::{self, Address};
+use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int, parse_nanoseconds, parse_uint};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;

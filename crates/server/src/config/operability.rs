@@ -3,14 +3,14 @@
 //! Owns the rules of these flags in etcd's words. The invariant is [`super::Config`]'s: what exists is consistent.
 
 use super::given::{Lookup, Note};
+use quorate_go_compat::parse_nanoseconds;
+use quorate_go_compat::urls::{self, Address};
 pub use quorate_member::compactor::AutoCompaction;
 use quorate_member::features::Features;
 use quorate_member::logging::LogRotation;
 use quorate_member::metrics::MetricsDetail;
 use quorate_member::spans::TracingConfig;
 use quorate_net::access::DebugPages;
-use quorate_text::parse_nanoseconds;
-use quorate_text::urls::{self, Address};
 use std::time::Duration;
 
 /// Samples per million that mean every request.

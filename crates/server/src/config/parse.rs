@@ -4,9 +4,9 @@ use super::checks::{self, Config};
 use super::file;
 use super::given::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
+use quorate_go_compat::go_flags::{Reader, brief};
+use quorate_go_compat::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
 use quorate_member::features::Features;
-use quorate_text::go_flags::{Reader, brief};
-use quorate_text::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
 
 /// What a command line asks for.
 #[derive(Debug)]

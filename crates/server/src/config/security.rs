@@ -1,8 +1,8 @@
 //! The flags about TLS, and every rule between them.
 
 use super::given::{Lookup, Note};
+use quorate_go_compat::urls::Address;
 use quorate_net::tls::{GeneratedCertificate, TlsSettings, check_suite_names};
-use quorate_text::urls::Address;
 use std::path::Path;
 
 /// Longer validity is refused, years: it would be no date that every client reads.

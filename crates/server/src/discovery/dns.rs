@@ -5,7 +5,7 @@
 use crate::config::{Config, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_dns::Srv;
-use quorate_text::urls::parse as parse_url;
+use quorate_go_compat::urls::parse as parse_url;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 

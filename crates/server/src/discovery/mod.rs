@@ -8,7 +8,7 @@ mod service;
 
 use crate::config::{Config, Finding, member_text, parse_cluster};
 use anyhow::{anyhow, ensure};
-use quorate_folder::member_ids::member_id;
+use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -9,9 +9,9 @@ use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
+use quorate_go_compat::urls::Address;
 use quorate_member::peer::ask;
 use quorate_net::tls::TlsDialer;
-use quorate_text::urls::Address;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -111,7 +111,7 @@ impl Service<'_> {
     }
 
     async fn register(&self, id: &str, value: &str) -> anyhow::Result<()> {
-        let form = format!("prevExist=false&value={}", quorate_text::percent::escaped(value.as_bytes()));
+        let form = format!("prevExist=false&value={}", quorate_go_compat::percent::escaped(value.as_bytes()));
         let answer = self.ask(Method::PUT, &format!("/{id}"), Some(form)).await;
         match answer.status {
             status if status.is_success() => Ok(()),

@@ -10,6 +10,7 @@ use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENT
 use http::{Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::Full;
+use quorate_go_compat::json::Escapes;
 use quorate_net::grpc::body::{ChunkStream, ReplyBody};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::head::CallHead;
@@ -21,7 +22,6 @@ use quorate_net::routes;
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_proto::method::{Kind, Method};
-use quorate_text::json::Escapes;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

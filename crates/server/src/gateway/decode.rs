@@ -5,8 +5,8 @@
 
 use super::{base64, integer};
 use prost::encoding::{encode_varint, encoded_len_varint};
+use quorate_go_compat::quote;
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
-use quorate_text::quote;
 use std::borrow::Cow;
 
 const WIRE_VARINT: u32 = 0;

@@ -3,11 +3,11 @@
 
 use super::decode::decode;
 use super::scan::{Scanner, Step};
+use quorate_go_compat::json::Escapes;
 use quorate_net::json::print;
 use quorate_proto::Message;
 use quorate_proto::descriptor::{self, MessageDescriptor};
 use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, TxnRequest, WatchRequest};
-use quorate_text::json::Escapes;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};

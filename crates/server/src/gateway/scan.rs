@@ -192,7 +192,7 @@ fn quoted(byte: u8) -> String {
     match byte {
         b'\'' => r"'\''".to_owned(),
         b'"' => "'\"'".to_owned(),
-        _ => quorate_text::quote(char::from(byte).to_string().as_bytes()).replace('"', "'"),
+        _ => quorate_go_compat::quote(char::from(byte).to_string().as_bytes()).replace('"', "'"),
     }
 }
 

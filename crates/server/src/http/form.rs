@@ -5,9 +5,9 @@
 
 use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response, StatusCode, Version};
+use quorate_go_compat::percent::wrong_escape;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::refusal;
-use quorate_text::percent::wrong_escape;
 
 /// The refusal of a request without its due form.
 pub(super) fn refuse<B>(request: &Request<B>) -> Option<Response<ReplyBody>> {

@@ -1,9 +1,9 @@
 //! A request's path in its plain form, as Go's `http.ServeMux` wants it.
 
 use http::{Method, Response, StatusCode};
+use quorate_go_compat::percent::{AsciiSet, PATH, percent_encode};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_store::v2::{clean_url, is_clean};
-use quorate_text::percent::{AsciiSet, PATH, percent_encode};
 use std::borrow::Cow;
 
 /// The path without empty and dotted elements; `/v3`, whose content is below it, gets its slash.

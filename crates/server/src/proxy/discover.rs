@@ -4,10 +4,10 @@
 //! that whoever forges records gains nothing.
 
 use quorate_dns::Srv;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::urls::Address;
 use quorate_member::peer::connect;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings, handshake_text};
-use quorate_text::flags::Values;
-use quorate_text::urls::Address;
 use std::time::Duration;
 use tokio::time::timeout;
 

@@ -8,11 +8,11 @@ mod tcp;
 
 use discover::discover;
 use quorate_dns::Srv;
+use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
+use quorate_go_compat::flags_help;
+use quorate_go_compat::urls::host_and_port;
 use quorate_member::logging;
 use quorate_member::shutdown::pass_over_signals;
-use quorate_text::flags::{Fault, Flag, Kind, Values};
-use quorate_text::flags_help;
-use quorate_text::urls::host_and_port;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
 use tcp::{Gateway, Remote};

@@ -98,7 +98,7 @@ impl Gateway {
                     remote.is_active.store(false, Relaxed);
                     tracing::warn!(
                         address = remote.address(),
-                        interval = quorate_text::duration_text(self.retry_delay),
+                        interval = quorate_go_compat::duration_text(self.retry_delay),
                         error = error.to_string(),
                         "deactivated endpoint"
                     );

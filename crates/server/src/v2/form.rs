@@ -2,8 +2,8 @@
 
 use super::media;
 use http::Method;
-use quorate_text::parse_bool;
-use quorate_text::percent::{PATH, percent_decode, percent_encode, wrong_escape};
+use quorate_go_compat::parse_bool;
+use quorate_go_compat::percent::{PATH, percent_decode, percent_encode, wrong_escape};
 
 /// The media type of a body that is a form.
 const FORM: &str = "application/x-www-form-urlencoded";

@@ -4,7 +4,7 @@
 use super::members::read_urls;
 use crate::fuzz_mutate::Mutator;
 use crate::v2_accounts::documents::{Role, User};
-use quorate_text::urls::parse as parse_url;
+use quorate_go_compat::urls::parse as parse_url;
 
 const ROLES: [&str; 3] = [
     r#"{"role":"r\u003c\ud83d\ude00","permissions":{"kv":{"read":["/a/*","","/b"],"write":null}}}"#,

@@ -3,11 +3,11 @@
 pub(super) use crate::v2_accounts::json::{list, object, string};
 
 use bytes::Bytes;
+use quorate_go_compat::json::Escapes;
+use quorate_go_compat::time_text;
 use quorate_net::load::Opened;
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_store::v2::{Event, Fault, Image, KEYS};
-use quorate_text::json::Escapes;
-use quorate_text::time_text;
 use std::io::Write as _;
 
 /// The largest answer to a read.
@@ -18,7 +18,7 @@ const WRITING_FACTOR: u64 = 4;
 
 /// A string as etcd 3.4 writes it.
 fn put_string(out: &mut Vec<u8>, text: &[u8]) {
-    quorate_text::json::put_string(out, text, Escapes::OldGo);
+    quorate_go_compat::json::put_string(out, text, Escapes::OldGo);
 }
 
 /// What clients see of a path.

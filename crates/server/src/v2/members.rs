@@ -7,13 +7,13 @@ use crate::request::{Authorized, V2Request};
 use crate::v2_accounts::documents::field;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{self, content};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::error::Error;
-use quorate_text::urls::parse as parse_url;
 use serde::Serialize;
 use serde_json::Value;
 

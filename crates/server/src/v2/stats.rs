@@ -3,11 +3,11 @@
 use super::{JSON, check_method, json, message, set_cluster_id};
 use crate::request::Authorized;
 use http::{Method, Response, StatusCode};
+use quorate_go_compat::duration_text;
+use quorate_go_compat::{since_1970_ns, time_text};
 use quorate_member::metrics::Rate;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::content;
-use quorate_text::duration_text;
-use quorate_text::{since_1970_ns, time_text};
 use serde_json::json;
 use std::fmt::Write as _;
 

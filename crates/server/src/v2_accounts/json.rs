@@ -1,6 +1,6 @@
 //! JSON documents as etcd 3.4 writes them: the order of the fields, and what is left out.
 
-use quorate_text::json::{Escapes, put_string};
+use quorate_go_compat::json::{Escapes, put_string};
 
 /// A string, for [`list`] and [`object`]. These three copy their parts, so answers about keys do without them.
 pub(crate) fn string(text: &str) -> String {

@@ -9,7 +9,7 @@ use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
 use anyhow::Context;
 use clap::ValueEnum;
-use quorate_text::counted;
+use quorate_go_compat::counted;
 use serde_json::{Value, json};
 
 /// What the rounds found.

@@ -8,7 +8,7 @@ use crate::bench::report::{describe, describe_load, json_of, load_json};
 use crate::bench::run::Measurement;
 use crate::bench::spread::{self, Line, Spread};
 use crate::bench::table::Table;
-use quorate_text::counted;
+use quorate_go_compat::counted;
 use serde_json::{Value, json};
 
 /// What the servers used during one run.

@@ -8,8 +8,8 @@ use crate::ctl::failure::Failure;
 use crate::ctl::invocation::{Invocation, OWN_PROGRAM};
 use crate::ctl::print::write_out;
 use crate::ctl::settings;
+use quorate_go_compat::flags::Flag;
 use quorate_net::version::ETCD;
-use quorate_text::flags::Flag;
 
 /// `version`
 pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
@@ -22,7 +22,7 @@ pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
 /// `options`
 pub(crate) async fn options(_: Invocation) -> Result<(), Failure> {
     let flags: Vec<&Flag> = settings::FLAGS.iter().collect();
-    let flags = quorate_text::flags_help(&flags, "");
+    let flags = quorate_go_compat::flags_help(&flags, "");
     write_out(format!("The following options can be passed to any command:\n\n{flags}").as_bytes())
 }
 

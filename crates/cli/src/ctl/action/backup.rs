@@ -4,10 +4,10 @@
 
 use quorate_backup::choice::time;
 use quorate_backup::{key, names, retention};
+use quorate_go_compat::{counted, duration_text};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest, BackupResponse};
 use quorate_store::times::after;
-use quorate_text::{counted, duration_text};
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@
 use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 
-use quorate_text::{parse_int, quote, unquote_prefix};
+use quorate_go_compat::{parse_int, quote, unquote_prefix};
 
 /// Reads a condition.
 ///

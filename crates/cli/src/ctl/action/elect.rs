@@ -2,9 +2,9 @@
 //!
 //! Not here: how turns are kept (`queue`). The invariant: a leader that ends by itself has resigned.
 
+use quorate_go_compat::word;
 use quorate_proto::etcdserverpb::RangeResponse;
 use quorate_store::queue::{Observer, Queue};
-use quorate_text::word;
 
 use super::interrupt::Interrupt;
 use super::lock::{SESSION_TTL_SECONDS, canceled, hold};

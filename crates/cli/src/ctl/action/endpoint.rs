@@ -20,7 +20,7 @@ use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::invocation::{Invocation, printer};
 use crate::ctl::print::{EndpointHealth, Format, Reply, write_out};
 use crate::ctl::settings::Settings;
-use quorate_text::{duration_text, parse_uint};
+use quorate_go_compat::{duration_text, parse_uint};
 
 /// The shortest pause between two rounds of `health --watch`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

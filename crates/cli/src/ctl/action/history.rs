@@ -14,7 +14,7 @@ use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Reply, write_out};
 use crate::ctl::watch_reply::WatchReply;
-use quorate_text::{quote, word};
+use quorate_go_compat::{quote, word};
 
 /// How often the server is asked whether that was all: it says nothing while it still reads.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(50);

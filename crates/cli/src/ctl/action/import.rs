@@ -1,6 +1,6 @@
 //! `import`: a running etcd into a new member's data folder, which then follows every change until the user says `cut over`.
 //!
-//! Not here: the way into the folder (`quorate_folder::follow`). The invariants: revisions stay those of etcd; the folder is whole, up to
+//! Not here: the way into the folder (`quorate_datadir::follow`). The invariants: revisions stay those of etcd; the folder is whole, up to
 //! the last change that etcd acknowledged before it was asked for the last time, or it is not there.
 
 mod builder;
@@ -14,8 +14,8 @@ use std::io::{IsTerminal, stdin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_folder::build::ensure_vacant;
-use quorate_folder::follow::End;
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::follow::End;
 use tokio::sync::oneshot;
 
 use self::builder::Builder;
@@ -31,7 +31,7 @@ use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::Settings;
 use crate::new_member::{cluster, folders, next_step, seed_note};
-use quorate_text::counted;
+use quorate_go_compat::counted;
 
 /// The words that end the following.
 const CUT_OVER: &str = "cut over";

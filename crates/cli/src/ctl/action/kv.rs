@@ -20,9 +20,9 @@ use crate::ctl::print::{Format, Printer, Reply};
 use crate::point::Point;
 use crate::restored::Restored;
 use quorate_backup::choice::Target;
-use quorate_text::flags::Values;
-use quorate_text::word;
-use quorate_text::{parse_int, quote};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::word;
+use quorate_go_compat::{parse_int, quote};
 
 /// The key below all keys, and the range end above all keys.
 const ZERO: &[u8] = b"\0";
@@ -300,7 +300,7 @@ pub(crate) fn delete_request(values: &Values) -> Result<pb::DeleteRangeRequest, 
 mod tests {
     use super::*;
     use crate::ctl::tree;
-    use quorate_text::flags::Flag;
+    use quorate_go_compat::flags::Flag;
 
     fn get(line: &str) -> Result<pb::RangeRequest, Failure> {
         range_request(&read(tree::ROOT.child("get").flags, line))

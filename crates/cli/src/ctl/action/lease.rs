@@ -12,7 +12,7 @@ use crate::ctl::client::{Client, KeepAlive, NO_LEASE};
 use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Reply, write_out};
-use quorate_text::{lease_text, parse_int};
+use quorate_go_compat::{lease_text, parse_int};
 
 /// Replies that wait to be printed at the most.
 const REPLIES_MAX: usize = 1_000;

@@ -5,8 +5,8 @@
 
 use std::io::BufRead;
 
-use quorate_text::unquote_prefix;
-use quorate_text::word;
+use quorate_go_compat::unquote_prefix;
+use quorate_go_compat::word;
 
 /// Why a line could not be read or split.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

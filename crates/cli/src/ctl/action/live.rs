@@ -13,7 +13,7 @@ use super::pages::range_of;
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::watch_reply::WatchReply;
-use quorate_text::word;
+use quorate_go_compat::word;
 
 /// The keys with a prefix.
 pub(crate) struct Live {

@@ -12,8 +12,8 @@ use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::Reply;
+use quorate_go_compat::word;
 use quorate_store::queue::Place;
-use quorate_text::word;
 
 /// The TTL of a session whose flag says nothing sensible, in seconds.
 pub(crate) const SESSION_TTL_SECONDS: i64 = 60;

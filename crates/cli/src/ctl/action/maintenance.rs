@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
-use quorate_text::parse_int;
+use quorate_go_compat::parse_int;
 
 /// `compaction`
 pub(crate) async fn compact(mut run: Invocation) -> Result<(), Failure> {

@@ -21,8 +21,8 @@ use crate::ctl::password;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::{identity, tls};
 use crate::ctl::transport::TlsFiles;
-use quorate_text::flags::Values;
-use quorate_text::word;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::word;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);

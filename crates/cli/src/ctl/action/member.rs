@@ -3,14 +3,14 @@
 //! Not here: starting members. The invariant: peer URLs that no member could listen on are refused before they are
 //! sent.
 
+use quorate_go_compat::urls::parse;
 use quorate_proto::etcdserverpb as pb;
-use quorate_text::urls::parse;
 
 use crate::ctl::client::check_names;
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::Reply;
-use quorate_text::parse_uint;
+use quorate_go_compat::parse_uint;
 
 /// `member add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {

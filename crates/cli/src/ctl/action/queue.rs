@@ -9,7 +9,7 @@ use quorate_store::queue::{Access, Changes, Place, Queue};
 
 use crate::ctl::client::{Client, Session, Watch};
 use crate::ctl::failure::{CallError, Failure};
-use quorate_text::word;
+use quorate_go_compat::word;
 
 impl Access for Client {
     type Error = Failure;

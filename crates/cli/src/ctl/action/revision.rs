@@ -11,7 +11,7 @@ use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::point::{Point, unix_s};
 use quorate_backup::choice::time;
-use quorate_text::Moment;
+use quorate_go_compat::Moment;
 
 /// `revision`
 pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {

@@ -9,9 +9,9 @@ use quorate_proto::etcdserverpb as pb;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Reply, simple};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::word;
 use quorate_store::range::prefix_end;
-use quorate_text::flags::Values;
-use quorate_text::word;
 
 /// `role add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
@@ -104,7 +104,7 @@ fn range(values: &Values, key: &str, range_end: Option<&String>) -> Result<(Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_text::flags::{Flag, Kind};
+    use quorate_go_compat::flags::{Flag, Kind};
 
     static FLAGS: [Flag; 2] = [Flag::new("prefix", Kind::Bool, ""), Flag::new("from-key", Kind::Bool, "")];
 

@@ -22,7 +22,7 @@ use crate::ctl::print::write_out;
 use crate::point::{Point, now_s};
 use crate::restored::Restored;
 use quorate_backup::choice::time;
-use quorate_text::{counted, quote, word};
+use quorate_go_compat::{counted, quote, word};
 
 /// Bytes of keys and values in one transaction, unless one key has more: servers take a little more by default.
 const TRANSACTION_BYTES: usize = 1 << 20;

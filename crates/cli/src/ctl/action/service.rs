@@ -19,7 +19,7 @@ use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Format, Printer, Reply, write_out};
 use crate::ctl::watch_reply::WatchReply;
-use quorate_text::word;
+use quorate_go_compat::word;
 
 /// How long to wait before registering again when that failed.
 const AGAIN_PAUSE: Duration = Duration::from_secs(1);

@@ -17,9 +17,9 @@ use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::write_out;
 use crate::progress::Progress;
-use quorate_folder::lock::is_found_at;
-use quorate_text::word;
-use quorate_text::{io_text, size_text};
+use quorate_datadir::lock::is_found_at;
+use quorate_go_compat::word;
+use quorate_go_compat::{io_text, size_text};
 
 /// The file behind the data is a SHA-256 of it; the data is whole pages of at least this many bytes.
 const HASH_BYTES: u64 = 32;

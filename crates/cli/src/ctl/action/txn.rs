@@ -15,7 +15,7 @@ use crate::command_line::usage;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::{Action, Invocation};
 use crate::ctl::print::{Reply, write_out};
-use quorate_text::flags::{Flag, Values};
+use quorate_go_compat::flags::{Flag, Values};
 
 const OPERATIONS: [&str; 3] = ["get", "put", "del"];
 

@@ -16,9 +16,9 @@ use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Printer, Reply, write_out};
 use crate::ctl::watch_reply::WatchReply;
-use quorate_text::flags::{Fault, Flag, Values};
-use quorate_text::quote;
-use quorate_text::word;
+use quorate_go_compat::flags::{Fault, Flag, Values};
+use quorate_go_compat::quote;
+use quorate_go_compat::word;
 
 /// How many lines of the interactive form may have been read ahead.
 const LINES_AHEAD_MAX: usize = 1;

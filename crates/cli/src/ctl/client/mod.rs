@@ -28,8 +28,8 @@ use self::call::Repeat;
 use super::failure::{self, CallError, Failure, NO_ANSWER};
 use super::settings::{Identity, Settings};
 use super::transport::{DialError, Target};
-use quorate_text::quote;
-use quorate_text::word;
+use quorate_go_compat::quote;
+use quorate_go_compat::word;
 
 /// How long to wait before a reading call is repeated.
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);

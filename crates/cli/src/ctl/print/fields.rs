@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
 use super::Reply;
-use quorate_text::{duration_text, lease_text, quote};
+use quorate_go_compat::{duration_text, lease_text, quote};
 
 /// Renders a reply; None where etcdctl has no such form of it.
 pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {

@@ -4,11 +4,11 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_go_compat::duration_text;
+use quorate_go_compat::json::go_string as text;
 use quorate_net::json::{Numbers, tool_text};
 use quorate_proto::descriptor::Described;
 use quorate_proto::etcdserverpb as pb;
-use quorate_text::duration_text;
-use quorate_text::json::go_string as text;
 use std::fmt::Display;
 
 use super::{EndpointHealth, Reply, message};

@@ -9,8 +9,8 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_store::range::prefix_end;
 
 use super::{EndpointHealth, Reply, table};
-use quorate_text::word;
-use quorate_text::{duration_text, lease_text};
+use quorate_go_compat::word;
+use quorate_go_compat::{duration_text, lease_text};
 
 /// Renders a reply.
 pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> {

@@ -5,7 +5,7 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::{EndpointHealth, Reply};
-use quorate_text::{duration_text, size_text};
+use quorate_go_compat::{duration_text, size_text};
 
 /// A column: its title, and how its cell is made of an item.
 type Column<Item> = (&'static str, fn(&Item) -> String);

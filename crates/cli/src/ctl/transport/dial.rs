@@ -17,8 +17,8 @@ use tower::{Service, service_fn};
 use super::stream::{Stream, Transport};
 use super::target::{Socket, Target};
 use super::tls::Tls;
+use quorate_go_compat::{io_text, urls::host_and_port};
 use quorate_net::tls::handshake_text;
-use quorate_text::{io_text, urls::host_and_port};
 
 /// Why a server could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,7 @@
 //! Not here: how name servers are asked ([`quorate_dns`]), and when. The invariant: protected endpoints come first.
 
 use quorate_dns::Srv;
-use quorate_text::quote;
+use quorate_go_compat::quote;
 
 /// Which records to ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use quorate_text::quote;
+use quorate_go_compat::quote;
 
 /// Where an endpoint listens.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::stream::{Stream, Transport};
+use quorate_go_compat::word;
 use quorate_net::tls::{Authorities, Protocol, TlsSettings, client_config, handshake_text};
-use quorate_text::word;
 
 /// What flags say about TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::{AUTHENTICATION, Action, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{accounts, auth, role, user};
-use quorate_text::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Kind};
 
 const AUTH_DISABLE: Command<Action> =
     leaf("disable", "Disables authentication", &auth::disable).lesson("PROGRAM --user=root:secret auth disable");

@@ -5,7 +5,7 @@ use crate::command_line::tree::Command;
 use crate::ctl::action::{alarm, backup, downgrade, endpoint, import, snapshot, top};
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use crate::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(super) const ALARM: Command<Action> = topic!("alarm", "Alarm related commands").group(CLUSTER).children(&[
     leaf("disarm", "Disarms all alarms", &alarm::disarm).lesson("PROGRAM alarm disarm"),

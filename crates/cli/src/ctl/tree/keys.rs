@@ -4,7 +4,7 @@ use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{history, kv, maintenance, revision, rollback, txn, watch};
 use crate::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 /// With what etcdctl does not have: the first four.
 const OWN_GET_FLAGS: &[Flag] = &[

@@ -3,7 +3,7 @@
 use super::{Action, KEY_VALUE, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::lease;
-use quorate_text::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Kind};
 
 pub(super) const LEASE: Command<Action> = topic!("lease", "Lease related commands").group(KEY_VALUE).children(&[
     leaf("grant <ttl>", "Creates leases", &lease::grant).lesson("PROGRAM lease grant 60"),

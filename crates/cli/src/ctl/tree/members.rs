@@ -3,7 +3,7 @@
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{keep, member, replace};
-use quorate_text::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Kind};
 
 const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the new member.");
 

@@ -3,7 +3,7 @@
 use super::{Action, CONCURRENCY, leaf};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{elect, lock, service};
-use quorate_text::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Kind};
 
 pub(super) const DISCOVER: Command<Action> =
     leaf("discover <service> [options]", "Shows the registered instances of a service", &service::discover)

@@ -4,7 +4,7 @@ use super::{Action, UTILITY, leaf, topic};
 use crate::command_line::shell as script;
 use crate::command_line::tree::Command;
 use crate::ctl::action::{about, check, make_mirror, shell};
-use quorate_text::flags::{Flag, Hint, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(super) const HELP: Command<Action> =
     leaf("help [command]", "Help about any command", &about::help).group(UTILITY).lesson("PROGRAM help lease grant");

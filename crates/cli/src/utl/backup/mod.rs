@@ -17,11 +17,11 @@ use crate::retention::describe;
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{owner, time};
 use quorate_backup::restore::Reached;
-use quorate_depot::{Objects, Purpose, open};
-use quorate_folder::build::{Plan as FolderPlan, build, ensure_vacant};
+use quorate_datadir::build::{Plan as FolderPlan, build, ensure_vacant};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{counted, size_text};
+use quorate_object_storage::{Objects, Purpose, open};
 use quorate_store::store::Store;
-use quorate_text::flags::Values;
-use quorate_text::{counted, size_text};
 use std::cell::Cell;
 
 /// How the program is called that these commands belong to.

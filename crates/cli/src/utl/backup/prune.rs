@@ -9,9 +9,9 @@ use quorate_backup::choice::has_rival;
 use quorate_backup::depot::Depot;
 use quorate_backup::manifest::SILENCE_S_MAX;
 use quorate_backup::retention::superfluous;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::size_text;
 use quorate_proto::quoratepb::BackupRetention;
-use quorate_text::flags::Values;
-use quorate_text::size_text;
 
 /// For an order of release 0.2.0, which does not say how long it is kept.
 const FOR_EVER: BackupRetention = BackupRetention { all_s: i64::MAX, hourly_s: i64::MAX, daily_s: i64::MAX };

@@ -10,7 +10,7 @@ use crate::restored::KEY_FILE;
 use crate::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use crate::utl::action::{Action, run};
 use crate::utl::tree::{BUMP_REVISION, MARK_COMPACTED};
-use quorate_text::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Kind};
 
 const TO: Flag =
     Flag::new("to", Kind::Text, "The moment: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"")

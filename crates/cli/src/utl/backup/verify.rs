@@ -10,9 +10,9 @@ use quorate_backup::depot::{Depot, Listed};
 use quorate_backup::names::Name;
 use quorate_backup::object::ReadBack;
 use quorate_backup::{key, retention};
+use quorate_go_compat::counted;
+use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::BackupManifest;
-use quorate_text::counted;
-use quorate_text::flags::Values;
 use std::collections::BTreeMap;
 
 /// The first copy of an order is taken within this time of its first upload, s.

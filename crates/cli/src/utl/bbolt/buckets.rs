@@ -1,9 +1,9 @@
 //! The `bbolt` commands about buckets and their keys.
 
 use super::{Failure, format, open};
-use quorate_backend::bbolt::{Pairs, Reader, Usage};
-use quorate_text::flags::Values;
-use quorate_text::{hex, quote, word};
+use quorate_etcd_files::bbolt::{Pairs, Reader, Usage};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{hex, quote, word};
 use serde_json::json;
 
 pub(super) fn list(values: &Values) -> Result<(), Failure> {

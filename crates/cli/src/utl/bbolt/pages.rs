@@ -1,9 +1,9 @@
 //! The `bbolt` commands about single pages.
 
 use super::{Failure, Format, format, open, printable};
-use quorate_backend::bbolt::{FileError, Item, Page, PageKind, Reader};
-use quorate_text::flags::Values;
-use quorate_text::{hex, parse_uint, quote};
+use quorate_etcd_files::bbolt::{FileError, Item, Page, PageKind, Reader};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{hex, parse_uint, quote};
 
 const SEPARATOR: &str = "===============================================";
 /// Bytes in a line of a dump.

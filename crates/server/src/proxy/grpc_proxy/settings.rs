@@ -2,10 +2,10 @@
 
 use super::listing::Listing;
 use super::namespace::Namespace;
+use quorate_go_compat::flags::{Flag, Kind, Values};
+use quorate_go_compat::urls::{Address, parse as parse_url, parse_endpoint};
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
-use quorate_text::flags::{Flag, Kind, Values};
-use quorate_text::urls::{Address, parse as parse_url, parse_endpoint};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ use crate::ctl::action::interrupt::Interrupt;
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
-use quorate_text::word;
+use quorate_go_compat::word;
 
 const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 512;

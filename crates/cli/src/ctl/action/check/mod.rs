@@ -23,10 +23,10 @@ use crate::ctl::client::Client;
 use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::print::write_out;
 use crate::ctl::settings::Settings;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::quote;
+use quorate_go_compat::word;
 use quorate_store::range::prefix_end;
-use quorate_text::flags::Values;
-use quorate_text::quote;
-use quorate_text::word;
 
 /// How long what follows a check may take, each call.
 const AFTERWARDS: Duration = Duration::from_secs(30);

@@ -16,7 +16,7 @@ use crate::ctl::client::Client;
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
-use quorate_text::word;
+use quorate_go_compat::word;
 
 const DURATION_S: u64 = 60;
 /// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of the

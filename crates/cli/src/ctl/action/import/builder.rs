@@ -1,14 +1,14 @@
 //! The thread that writes the new folder, as the tasks that talk to etcd see it.
 //!
-//! Not here: what it writes (`quorate_folder::follow`). The invariant: when [`Builder::finish`] returns, the folder is whole or removed.
+//! Not here: what it writes (`quorate_datadir::follow`). The invariant: when [`Builder::finish`] returns, the folder is whole or removed.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use quorate_folder::build::Built;
-use quorate_folder::follow::{Change, End, Feed, Next, follow};
-use quorate_folder::initial_cluster::NewCluster;
-use quorate_folder::layout::Folders;
+use quorate_datadir::build::Built;
+use quorate_datadir::follow::{Change, End, Feed, Next, follow};
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::layout::Folders;
 use quorate_proto::quoratepb::Checkpoint;
 use tokio::sync::{mpsc, oneshot};
 

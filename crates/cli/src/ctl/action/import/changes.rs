@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
-use quorate_folder::follow::Change;
+use quorate_datadir::follow::Change;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;

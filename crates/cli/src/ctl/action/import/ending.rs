@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use quorate_folder::follow::End;
+use quorate_datadir::follow::End;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 

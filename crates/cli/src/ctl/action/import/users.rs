@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use quorate_folder::follow::read_backup;
+use quorate_datadir::follow::read_backup;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::Checkpoint;
 use tokio::sync::Mutex;

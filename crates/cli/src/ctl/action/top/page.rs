@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::look::{Look, MemberLook};
 use super::metrics::Metrics;
-use quorate_text::size_text;
+use quorate_go_compat::size_text;
 
 const REQUESTS: &str = "etcd_server_request_duration_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";

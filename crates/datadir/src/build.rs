@@ -10,7 +10,7 @@ use crate::initial_cluster::NewCluster;
 use crate::layout::{Folders, REVISION_LOG, STORE, is_vacant, wal_config};
 use crate::lock::lock_folder;
 use anyhow::{Context, bail};
-use quorate_backend::wal::WalEntry;
+use quorate_etcd_files::wal::WalEntry;
 use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Wal};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};

@@ -3,9 +3,9 @@
 use crate::disk::create_mark;
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
+use quorate_go_compat::io_text::reason;
 use quorate_node::wal::WalConfig;
 use quorate_store::revlog::RevLogConfig;
-use quorate_text::io_text::reason;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

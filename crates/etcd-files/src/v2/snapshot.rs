@@ -2,8 +2,8 @@
 
 use crate::messages::{RaftSnapshot, SnapshotFile};
 use prost::Message;
+use quorate_go_compat::parse_time;
 use quorate_proto::quoratepb::{V2Event, V2Node, V2Record};
-use quorate_text::parse_time;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;

@@ -10,7 +10,7 @@ use crate::layout::{Folders, REVISION_LOG, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, ensure};
-use quorate_backend::wal::WalEntry;
+use quorate_etcd_files::wal::WalEntry;
 use quorate_node::wal::{Identity, Recovered, Wal};
 use quorate_proto::etcdserverpb::{AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, LogEntry};

@@ -4,8 +4,8 @@
 //! member are valid, sorted, and there once.
 
 use crate::member_ids::{cluster_id, member_id};
+use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
-use quorate_text::urls;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The members of a new cluster, and which of them is made.

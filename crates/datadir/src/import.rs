@@ -10,11 +10,11 @@ use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingFile;
 use crate::restore::checkpoint_of;
 use anyhow::{Context, bail};
-use quorate_backend::bbolt::Reader;
-use quorate_backend::content::Content;
-use quorate_backend::import::seed_records;
-use quorate_backend::v2::{Snapshot, SnapshotError};
-use quorate_backend::wal::{WalFile, read_tail};
+use quorate_etcd_files::bbolt::Reader;
+use quorate_etcd_files::content::Content;
+use quorate_etcd_files::import::seed_records;
+use quorate_etcd_files::v2::{Snapshot, SnapshotError};
+use quorate_etcd_files::wal::{WalFile, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
 use std::fs::{File, TryLockError};
 use std::path::Path;
@@ -108,8 +108,9 @@ pub fn import(
     // The only voter's log is all committed: it alone decides.
     let has_other_voters = voters(&content.checkpoint) > 1;
     let uncommitted = tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
-    let v2 =
-        tail.v2_steps.map(|steps| quorate_backend::v2::tree(v2, steps, quorate_text::since_1970_ns(SystemTime::now())));
+    let v2 = tail
+        .v2_steps
+        .map(|steps| quorate_etcd_files::v2::tree(v2, steps, quorate_go_compat::since_1970_ns(SystemTime::now())));
     // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
     let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
     let (mut records, denied) = (0, std::cell::Cell::default());

@@ -11,7 +11,7 @@ use crate::layout::Folders;
 use crate::restore::{HashCheck, checkpoint_of, open_backup};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
-use quorate_backend::import::take_records;
+use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_store::revision::Revision;
