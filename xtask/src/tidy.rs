@@ -15,7 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 21] = [
+const EDGES: [(&str, &[&str]); 22] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
@@ -36,6 +36,11 @@ const EDGES: [(&str, &[&str]); 21] = [
     ("quorate-object-storage", &["quorate-backup"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
     ("quorate-net", &["quorate-go-compat", "quorate-proto"]),
+    // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
+    (
+        "quorate-telemetry",
+        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-datadir", "quorate-dns"],
+    ),
     // A running member without its client port.
     (
         "quorate-member",
@@ -45,7 +50,7 @@ const EDGES: [(&str, &[&str]); 21] = [
             "quorate-proto",
             "quorate-store",
             "quorate-node",
-            "quorate-datadir",
+            "quorate-telemetry",
             "quorate-dns",
         ],
     ),
@@ -55,6 +60,7 @@ const EDGES: [(&str, &[&str]); 21] = [
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
+            "quorate-telemetry",
             "quorate-profile",
             "quorate-proto",
             "quorate-store",

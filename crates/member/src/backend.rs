@@ -8,8 +8,6 @@
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
-use crate::metrics::Metrics;
-use crate::spans::{self, FollowedCommand};
 use crate::tasks::queue::Sender;
 use crate::tasks::{ApplyTask, StoreWork};
 use crate::timeline::Stages;
@@ -28,6 +26,8 @@ use quorate_store::export::Moment;
 use quorate_store::feature_level::FeatureLevel;
 use quorate_store::outcome::Reply;
 use quorate_store::reader::StoreReader;
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::{self, FollowedCommand};
 use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -64,7 +64,7 @@ fn call_ms(election_timeout_ms: u64) -> u64 {
 
 /// Returns how long a command or read waits for a leader, in ms. The wait covers the elections that fit into the call's
 /// timeout.
-pub fn leaderless_ms(election_timeout_ms: u64) -> u64 {
+pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
 }
 

@@ -59,7 +59,7 @@ fn nanoseconds(duration: Duration) -> i64 {
 }
 
 /// This member's wall clock, ns since 1970.
-pub fn wall_ns() -> i64 {
+pub(crate) fn wall_ns() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now())
 }
 

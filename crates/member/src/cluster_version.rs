@@ -22,7 +22,7 @@ const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Names the version when nobody has, then follows; for ever.
-pub async fn run(backend: Backend, transport: Transport) {
+pub(crate) async fn run(backend: Backend, transport: Transport) {
     name_first(&backend).await;
     loop {
         sleep(LOOK_INTERVAL).await;
@@ -39,7 +39,7 @@ pub async fn run(backend: Backend, transport: Transport) {
 }
 
 /// Ends a downgrade when all members have the version that it leads to; for ever. `interval`: `--downgrade-check-time`.
-pub async fn run_downgrade_check(backend: Backend, transport: Transport, interval: Duration) {
+pub(crate) async fn run_downgrade_check(backend: Backend, transport: Transport, interval: Duration) {
     loop {
         sleep(interval).await;
         let target = backend.reader().downgrade_target();

@@ -33,7 +33,7 @@ const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const REVISION_LOOK_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Compacts for as long as the member runs.
-pub async fn run(backend: Backend, wanted: AutoCompaction) {
+pub(crate) async fn run(backend: Backend, wanted: AutoCompaction) {
     let interval = look_interval(wanted);
     let mut choice = match wanted {
         AutoCompaction::Periodic(period) => Choice::Periodic(Periodic::new(period, interval, Instant::now())),

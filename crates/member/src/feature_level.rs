@@ -19,7 +19,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs until the cluster has the newest level.
-pub async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(backend: Backend, peers: Transport) {
     let level = FeatureLevel::NEWEST;
     let mut status = backend.subscribe_status();
     let mut leaderless = Instant::now();

@@ -4,16 +4,16 @@
 //! Owns the pace of the scrub. Judges nothing: a record is broken when its checksum says so. Invariant: nothing is changed
 //! here; what follows from a finding is decided where the store is owned (`threads`).
 
-use crate::beat;
 use crate::mailbox::Mailbox;
-use crate::metrics::Metrics;
 use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
+use quorate_net::beat;
 use quorate_node::api::Input;
 use quorate_store::error::Error;
 use quorate_store::reader::StoreReader;
 use quorate_store::record_repair::Examined;
 use quorate_store::scrub::Scrubbed;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ const PASS_PAUSE: Duration = Duration::from_secs(60);
 
 /// Looks into what readers find broken, for as long as the member runs: single records are asked of other members, anything
 /// else is the store's owner's matter.
-pub async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
+pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
     let mut told = false;
     let mut looked: Option<Instant> = None;
     loop {
@@ -67,7 +67,7 @@ pub async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox: Arc<M
 }
 
 /// Reads all records again and again, `bytes_per_second` at the most.
-pub async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second: u64) {
+pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
         if reader.corrupt_reason().is_some() {
@@ -110,7 +110,7 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
 }
 
 /// Reads every record before clients are served (`InitialCorruptCheck`). The store notes broken ones for repair.
-pub fn check_at_start(reader: &StoreReader) {
+pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
     let mut scrub = reader.scrub();
     loop {

@@ -1,32 +1,36 @@
-//! A running member without its client port: its threads, the other members, callers and what they wait for, and what
-//! operators see of it all.
+//! A running member without its client port: its threads, its connections to the other members, and its waiting callers.
 //!
-//! Which requests there are, and what they look like, is the server's matter.
+//! [`RunningMember::start`] starts all of that from a [`MemberConfig`] and an open [`Storage`]. The server then reads and proposes
+//! through a [`MemberHandle`]. This crate does not know which requests there are, or how they look on the wire.
 
-pub mod backend;
-pub mod beat;
-pub mod board;
-pub mod cluster_clock;
-pub mod cluster_version;
-pub mod compactor;
-pub mod feature_level;
-pub mod features;
+mod backend;
+mod board;
+mod cluster_clock;
+mod cluster_version;
+mod compactor;
+mod config;
+mod feature_level;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]
 mod fuzz_mutate;
-pub mod integrity;
-pub mod logging;
-pub mod mailbox;
-pub mod membership;
-pub mod metrics;
+mod integrity;
+mod mailbox;
+mod membership;
 pub mod peer;
-pub mod quota_watch;
-pub mod remote;
+mod quota_watch;
+mod running;
 pub mod shutdown;
-pub mod spans;
-pub mod tasks;
-pub mod threads;
-pub mod time_marks;
-pub mod time_of_day;
-pub mod timeline;
-pub mod waiting;
+mod tasks;
+mod threads;
+mod time_marks;
+mod time_of_day;
+mod timeline;
+mod waiting;
+
+pub use backend::{Backend, Identity, Limits, Urgency};
+pub use board::CallError;
+pub use compactor::AutoCompaction;
+pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
+pub use feature_level::require as require_feature_level;
+pub use running::{LogHold, RunningMember};
+pub use timeline::Stages;

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum total size of the peer messages that wait for the node, in bytes.
-pub const PEER_BYTES_MAX: usize = 64 << 20;
+pub(crate) const PEER_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum capacity, in elements, that each vector of a turn keeps for the next turn.
 const KEPT_CAPACITY_MAX: usize = 4096;

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use tokio::sync::watch;
 
 /// etcd's words for a member that is out for good.
-pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+pub(crate) const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// What a member is told that comes a second time.
-pub const DOUBLED: &str = "another process runs as this member";
+pub(crate) const DOUBLED: &str = "another process runs as this member";
 
 /// The notice that this member was removed.
 #[derive(Default)]
@@ -40,13 +40,13 @@ impl Removal {
 }
 
 /// Tells how a member's process ends that was removed, in etcd's words.
-pub fn log_own_removal() {
+pub(crate) fn log_own_removal() {
     tracing::warn!(error = REMOVED, "server error");
     tracing::warn!("data-dir used by this member must be removed");
 }
 
 /// Logs what a change did to the table.
-pub fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after: &[Member]) {
+pub(crate) fn log_changes(cluster_id: u64, own_id: u64, before: &[Member], after: &[Member]) {
     let (cluster_id, own_id) = (format!("{cluster_id:x}"), format!("{own_id:x}"));
     let find = |table: &[Member], id: u64| table.iter().find(|member| member.id == id).cloned();
     for member in after {

@@ -5,8 +5,8 @@
 //! disarms it. Of a member that is gone the leader takes it back, by its own store: nobody else could.
 
 use crate::backend::Backend;
-use crate::beat;
 use crate::peer::Transport;
+use quorate_net::beat;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
@@ -18,7 +18,7 @@ use std::time::Duration;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Looks for as long as the member runs.
-pub async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(backend: Backend, peers: Transport) {
     let mut is_warned = false;
     loop {
         beat::next(LOOK_INTERVAL).await;

@@ -1,7 +1,7 @@
 //! The end of the process: after a failure at once, after a signal in order.
 
-use crate::logging::FATAL;
 use quorate_go_compat::io_text;
+use quorate_telemetry::logging::FATAL;
 use std::fmt::Display;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 

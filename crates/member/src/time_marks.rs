@@ -1,7 +1,7 @@
 //! Ties revisions to the time of day: while there are changes, the leader notes the time in the log.
 
 use crate::backend::Backend;
-use crate::beat;
+use quorate_net::beat;
 use quorate_proto::quoratepb::TimeMark;
 use quorate_proto::quoratepb::command::Operation;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ const LEAD_NS: i64 = 30_000_000;
 const LAST_MARK_WAIT: Duration = Duration::from_millis(100);
 
 /// Notes the time for as long as the member runs.
-pub async fn run(backend: Backend) {
+pub(crate) async fn run(backend: Backend) {
     let now_ns = || backend.cluster_clock().now_ns(Instant::now());
     let mut noted_digest = backend.reader().boundary().digest;
     loop {
@@ -36,7 +36,7 @@ pub async fn run(backend: Backend) {
 }
 
 /// Notes the time of a leader's last revisions. Otherwise they would get the time at which the next leader begins.
-pub async fn note_last(backend: &Backend) {
+pub(crate) async fn note_last(backend: &Backend) {
     if backend.is_leader() && backend.reader().revision() > backend.reader().marked_revision() {
         let _ = tokio::time::timeout(LAST_MARK_WAIT, note(backend)).await;
     }

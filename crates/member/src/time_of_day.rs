@@ -1,9 +1,9 @@
 //! Follows the members' wall clocks, and tells the node the time of day. The leader's node ends v2 keys when it hears it.
 
 use crate::backend::Backend;
-use crate::beat;
 use crate::cluster_clock::wall_ns;
 use crate::peer::Transport;
+use quorate_net::beat;
 use quorate_node::api::Input;
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs for ever.
-pub async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(backend: Backend, peers: Transport) {
     let config = peers.config();
     loop {
         let v2_deadline_ns = backend.reader().v2_next_deadline_ns();

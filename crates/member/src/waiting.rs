@@ -10,13 +10,13 @@
 //! replies of a connection.
 
 use crate::board::CallError;
-use crate::spans::FollowedCommands;
 use crate::timeline::Timeline;
 use parking_lot::Mutex;
 use quorate_net::client_threads::{PerThread, own_number};
 use quorate_net::shares::{Need, Shares};
 use quorate_node::api::Refusal;
 use quorate_store::outcome::Reply;
+use quorate_telemetry::spans::FollowedCommands;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
@@ -24,19 +24,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, oneshot};
 
 /// Maximum number of commands that wait at one member.
-pub const COMMANDS_MAX: usize = 65_536;
+pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum total size of the commands that wait at one member, in bytes.
-pub const COMMAND_BYTES_MAX: usize = 512 << 20;
+pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
 /// Maximum number of reads and lease requests that wait at one member. Each of them belongs to a call. The limit on
 /// calls is reached first, and that limit has a fair share for each connection.
-pub const READS_MAX: usize = 524_288;
+pub(crate) const READS_MAX: usize = 524_288;
 
 /// Maximum capacity, in elements, that the list of deliveries keeps between batches.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
 /// A multiplicative (Fibonacci) hasher. Ids and tickets are sequential, so the hash only has to spread them.
 #[derive(Default)]
-pub struct CountingHasher(u64);
+pub(crate) struct CountingHasher(u64);
 
 impl Hasher for CountingHasher {
     fn finish(&self) -> u64 {

@@ -3,6 +3,7 @@
 //! Whose they are, clients' or members', and what is served over them is the server's matter.
 
 pub mod access;
+pub mod beat;
 pub mod client_threads;
 pub mod connection;
 #[cfg(test)]

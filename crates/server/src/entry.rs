@@ -3,8 +3,8 @@
 use crate::boot::{self, Greeting};
 use crate::config::{self, ConfigError, Parsed};
 use crate::proxy;
-use quorate_member::logging::{self, FATAL, LogFormat};
 use quorate_net::version;
+use quorate_telemetry::logging::{self, FATAL, LogFormat};
 use std::io::IsTerminal;
 
 /// By which name the server was started.

@@ -18,6 +18,7 @@ mod metrics_page;
 mod port;
 mod process;
 mod proxy;
+mod remote;
 mod request;
 mod service;
 mod surface;

@@ -3,14 +3,15 @@
 //! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
 //! only the [`Gate`].
 
+use crate::config::Features;
 use crate::request::Gate;
-use quorate_member::backend::Backend;
-use quorate_member::metrics::Metrics;
+use quorate_member::Backend;
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::load::Loads;
 use quorate_net::tls::TlsAcceptor;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 
 /// The state that all client connections share.
@@ -20,6 +21,8 @@ pub(crate) struct ClientSurface {
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) backend: Backend,
     pub(crate) metrics: Arc<Metrics>,
+    /// The feature gates, which the metrics show.
+    pub(crate) features: Features,
     /// Which debug pages about the process are enabled.
     pub(crate) debug_pages: DebugPages,
     /// Which HTTP endpoints are served, and which clients may use them.

@@ -43,7 +43,7 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves a peer listener. Runs until it is aborted.
-pub async fn serve(listener: Listener, transport: Transport, services: Services) {
+pub(super) async fn serve(listener: Listener, transport: Transport, services: Services) {
     let questions = Arc::new(Questions::new(services));
     let newcomers = Arc::new(Handshakes::with_bounds(CONNECTIONS_MAX, CONNECTION_TIMEOUT));
     loop {

@@ -3,12 +3,12 @@
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
 use crate::membership::Removal;
-use crate::metrics::Metrics;
 use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use crate::tasks::snapshots::SnapshotRoom;
 use quorate_net::tls::TlsDialer;
 use quorate_store::reader::StoreReader;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 

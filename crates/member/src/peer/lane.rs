@@ -9,12 +9,12 @@
 
 use super::queue::{Queue, Queued};
 use super::writer::{Writer, write_joined};
-use crate::beat;
-use crate::metrics::PeerCounters;
 use parking_lot::Mutex;
+use quorate_net::beat;
 use quorate_net::socket::Socket;
 use quorate_net::tls::Stream;
 use quorate_proto::quoratepb::PeerMessage;
+use quorate_telemetry::metrics::PeerCounters;
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;

@@ -20,7 +20,6 @@ use super::{CONTROL_PATH, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, SteadyReading};
 use crate::mailbox::Mailbox;
 use crate::membership::DOUBLED;
-use crate::metrics::PeerCounters;
 use crate::shutdown::die;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, urls::Address};
@@ -29,6 +28,7 @@ use quorate_node::addresses::Addresses;
 use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::quoratepb::{PeerMessage, PeerProbe, peer_message};
+use quorate_telemetry::metrics::PeerCounters;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -584,8 +584,8 @@ impl Link {
 mod tests {
     use super::super::lane::QUEUE_FRAMES_MAX;
     use super::*;
-    use crate::logging::{LogFormat, tests::lines};
     use quorate_proto::quoratepb::RaftMessage;
+    use quorate_telemetry::logging::{LogFormat, capture::lines};
 
     /// Alert rules match this message. The test uses no cluster, because there a stalled connection may be closed
     /// before its queue is full.

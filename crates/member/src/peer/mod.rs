@@ -28,11 +28,11 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-pub use accept::serve;
-pub use config::PeerConfig;
+pub(crate) use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
 pub use fetch::{Fetched, ask, fetch};
 pub use questions::{Admission, Promotion, Services, read_question};
+use quorate_net::listen::Listener;
 pub use release::Release;
 pub use transport::Transport;
 
@@ -82,7 +82,12 @@ pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 
 impl Transport {
     /// Creates a transport without peers.
-    pub fn new(config: PeerConfig) -> Self {
+    pub(crate) fn new(config: PeerConfig) -> Self {
         Self::with_offering(config, |transport, link| Box::pin(reverse::offer(transport, link)))
+    }
+
+    /// Accepts the connections of other members on a listener, on the node's thread.
+    pub fn spawn_listener(&self, listener: Listener, services: Services) {
+        self.config().runtime.spawn(accept::serve(listener, self.clone(), services));
     }
 }

@@ -1,12 +1,12 @@
 //! The transport over real sockets: two members that talk, strangers that are refused, garbage that ends a connection.
 
 use super::accept;
+use super::accept::serve;
 use super::dial::{DialError, Route, dial};
 use super::frame::frame;
 use super::link::Link;
-use super::{PeerConfig, Promotion, STREAM_PATH, Transport, serve};
+use super::{PeerConfig, Promotion, STREAM_PATH, Transport};
 use crate::mailbox::{Mailbox, Turn};
-use crate::metrics::Metrics;
 use crate::tasks::snapshots::SnapshotRoom;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
@@ -22,6 +22,7 @@ use quorate_proto::quoratepb::{
 use quorate_store::error::Error;
 use quorate_store::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_telemetry::metrics::Metrics;
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -1,8 +1,8 @@
 //! The tasks that a member's threads send to each other, and the queues that carry them. This module does not depend on
 //! the threads themselves.
 
-pub mod queue;
-pub mod snapshots;
+pub(crate) mod queue;
+pub(crate) mod snapshots;
 
 use quorate_node::apply::Task;
 use quorate_store::error::DiskError;
@@ -11,7 +11,7 @@ use quorate_store::home::SnapshotSink;
 use tokio::sync::oneshot;
 
 /// A task for the apply thread, which owns the store.
-pub type ApplyTask = Task<StoreWork>;
+pub(crate) type ApplyTask = Task<StoreWork>;
 
 /// Work that the apply thread does itself. The apply loop only decides when it runs.
 pub enum StoreWork {
@@ -29,4 +29,4 @@ pub enum StoreWork {
 
 /// Capacity of the task queues of the disk and apply threads. The node thread may exceed it. Other senders block or are
 /// refused when a queue is full.
-pub const TASKS_MAX: usize = 4_096;
+pub(crate) const TASKS_MAX: usize = 4_096;

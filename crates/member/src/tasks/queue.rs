@@ -36,7 +36,7 @@ struct Shared<T> {
 pub struct Sender<T>(Arc<Shared<T>>);
 
 /// The receiving end of a queue. It has a single owner.
-pub struct Receiver<T>(Arc<Shared<T>>);
+pub(crate) struct Receiver<T>(Arc<Shared<T>>);
 
 /// A send failed because the receiver is dropped or, for `try_send`, because the queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct SendError;
 
 /// The reason why no item was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TakeError {
+pub(crate) enum TakeError {
     /// The queue is empty, or stayed empty until the deadline.
     Empty,
     /// The queue is empty, and all senders are dropped.
@@ -52,7 +52,7 @@ pub enum TakeError {
 }
 
 /// Creates a queue with a capacity of `items_max` items.
-pub fn bounded<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
+pub(crate) fn bounded<T>(items_max: usize) -> (Sender<T>, Receiver<T>) {
     let state = State { items: VecDeque::new(), senders: 1, has_receiver: true };
     let shared =
         Arc::new(Shared { state: Mutex::new(state), not_empty: Condvar::new(), not_full: Condvar::new(), items_max });
@@ -123,27 +123,27 @@ impl<T> Drop for Receiver<T> {
 
 impl<T> Receiver<T> {
     /// Waits for an item.
-    pub fn recv(&self) -> Result<T, TakeError> {
+    pub(crate) fn recv(&self) -> Result<T, TakeError> {
         let mut state = self.0.state.lock();
         self.0.not_empty.wait_while(&mut state, State::awaits_item);
         self.pop(&mut state)
     }
 
     /// Waits for an item until `deadline`.
-    pub fn recv_until(&self, deadline: Instant) -> Result<T, TakeError> {
+    pub(crate) fn recv_until(&self, deadline: Instant) -> Result<T, TakeError> {
         let mut state = self.0.state.lock();
         self.0.not_empty.wait_while_until(&mut state, State::awaits_item, deadline);
         self.pop(&mut state)
     }
 
     /// Takes the next item without waiting.
-    pub fn try_recv(&self) -> Result<T, TakeError> {
+    pub(crate) fn try_recv(&self) -> Result<T, TakeError> {
         let mut state = self.0.state.lock();
         self.pop(&mut state)
     }
 
     /// Returns an iterator that takes items until the queue is empty. It never waits.
-    pub fn try_iter(&self) -> impl Iterator<Item = T> {
+    pub(crate) fn try_iter(&self) -> impl Iterator<Item = T> {
         std::iter::from_fn(|| self.try_recv().ok())
     }
 

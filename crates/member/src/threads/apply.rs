@@ -14,7 +14,6 @@
 use crate::board::CallError;
 use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
-use crate::metrics::Metrics;
 use crate::peer::Transport;
 use crate::shutdown::{die, or_die};
 use crate::tasks::queue::{Receiver, TakeError};
@@ -30,6 +29,7 @@ use quorate_node::apply::{Applier, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::error::DiskError;
 use quorate_store::outcome::{LeaseChange, Outcome, Reply};
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::oneshot;
@@ -56,7 +56,7 @@ const GIVE_BACK_PIECES: usize = 1_800;
 const ANSWERS_MAX: usize = 512;
 
 /// The state of the apply thread.
-pub struct ApplyThread {
+pub(crate) struct ApplyThread {
     pub applier: Applier<StoreWork>,
     pub tasks: Receiver<ApplyTask>,
     pub mailbox: Arc<Mailbox>,
@@ -85,7 +85,7 @@ pub struct ApplyThread {
 }
 
 /// Measurements of one compaction, from its command until it finishes.
-pub struct CompactionRun {
+pub(crate) struct CompactionRun {
     started: Instant,
     /// The store's count of compacted versions when this compaction started.
     versions_before: u64,
@@ -101,7 +101,7 @@ enum Upkeep {
 
 impl ApplyThread {
     /// Runs until a [`StoreWork::Stop`] task arrives, or all senders are dropped.
-    pub fn run(mut self) {
+    pub(crate) fn run(mut self) {
         self.applier.begin();
         self.report_news();
 

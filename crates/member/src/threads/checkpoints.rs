@@ -3,11 +3,11 @@
 //! The apply thread decides when to start a checkpoint, and deletes obsolete files afterwards. At most one checkpoint
 //! is in progress at a time. When it is finished, the checkpoint thread wakes the apply thread.
 
-use crate::metrics::Metrics;
 use crate::tasks::queue::{Receiver, Sender, bounded};
 use crate::tasks::{ApplyTask, StoreWork};
 use quorate_store::checkpoint::CheckpointWriting;
 use quorate_store::error::DiskError;
+use quorate_telemetry::metrics::Metrics;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +16,7 @@ use std::time::Instant;
 type Written = Result<u64, DiskError>;
 
 /// The apply thread's handle to the checkpoint thread.
-pub struct Checkpoints {
+pub(crate) struct Checkpoints {
     begun: Sender<CheckpointWriting>,
     written: Receiver<Written>,
     is_under_way: bool,
@@ -25,7 +25,7 @@ pub struct Checkpoints {
 impl Checkpoints {
     /// Starts the thread, which exits when the returned handle is dropped. After each checkpoint the thread sends
     /// [`StoreWork::CheckpointWritten`] to `apply`.
-    pub fn start(apply: Sender<ApplyTask>, metrics: Arc<Metrics>) -> io::Result<Self> {
+    pub(crate) fn start(apply: Sender<ApplyTask>, metrics: Arc<Metrics>) -> io::Result<Self> {
         let (begun, work) = bounded::<CheckpointWriting>(1);
         let (results, written) = bounded::<Written>(1);
         quorate_net::thread::spawn("checkpoint", move || {
@@ -43,26 +43,26 @@ impl Checkpoints {
     }
 
     /// Returns whether a checkpoint was started and its result has not been taken yet.
-    pub fn is_under_way(&self) -> bool {
+    pub(crate) fn is_under_way(&self) -> bool {
         self.is_under_way
     }
 
     /// Sends a checkpoint to the thread to be written. No other checkpoint may be in progress.
-    pub fn begin(&mut self, writing: CheckpointWriting) {
+    pub(crate) fn begin(&mut self, writing: CheckpointWriting) {
         assert!(!self.is_under_way, "only one checkpoint is written at a time");
         self.is_under_way = true;
         assert!(self.begun.send(writing).is_ok(), "the thread lives as long as this value");
     }
 
     /// Returns the result of the current checkpoint, if it is finished.
-    pub fn take_written(&mut self) -> Option<Written> {
+    pub(crate) fn take_written(&mut self) -> Option<Written> {
         let written = self.written.try_recv().ok()?;
         self.is_under_way = false;
         Some(written)
     }
 
     /// Waits for the result of the current checkpoint. Returns `None` if no checkpoint is in progress.
-    pub fn wait(&mut self) -> Option<Written> {
+    pub(crate) fn wait(&mut self) -> Option<Written> {
         if !std::mem::take(&mut self.is_under_way) {
             return None;
         }

@@ -5,12 +5,12 @@
 //! nothing is written after it.
 
 use crate::mailbox::Mailbox;
-use crate::metrics::Metrics;
 use crate::shutdown::or_die;
 use crate::tasks::queue::Receiver;
 use quorate_go_compat::duration_text;
 use quorate_node::api::{Input, Persist};
 use quorate_node::wal::Wal;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const BATCH_MAX: usize = 256;
 const SYNC_EXPECTED_MAX: Duration = Duration::from_secs(1);
 
 /// A request to the disk thread.
-pub enum DiskTask {
+pub(crate) enum DiskTask {
     /// Append to the log and sync it.
     Persist(Persist),
     /// Allow the log up to an index to be recycled.
@@ -40,7 +40,7 @@ pub enum DiskTask {
 }
 
 /// Runs the disk thread until a [`DiskTask::Stop`] arrives, or all senders are dropped.
-pub fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, metrics: &Metrics) {
+pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, metrics: &Metrics) {
     let mut counted_bytes = wal.written_bytes();
     let mut batch: Vec<Persist> = Vec::new();
     while let Ok(first) = tasks.recv() {

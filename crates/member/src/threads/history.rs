@@ -10,7 +10,7 @@ use std::io;
 use std::sync::Arc;
 
 /// Starts the thread.
-pub fn start(hub: &WatchHub) -> io::Result<()> {
+pub(crate) fn start(hub: &WatchHub) -> io::Result<()> {
     let (calls, called) = bounded::<()>(1);
     let keeper = hub.keep(Arc::new(move || {
         // If the queue is full, a wake-up is already pending.

@@ -2,10 +2,10 @@
 //! log, `apply` for the store, `checkpoint` for the store's files, and `history` for watchers that lag. Each thread is
 //! the only owner of its state. They communicate through bounded queues and the node's mailbox.
 
-pub mod apply;
-pub mod checkpoints;
-pub mod disk;
-pub mod history;
+pub(crate) mod apply;
+pub(crate) mod checkpoints;
+pub(crate) mod disk;
+pub(crate) mod history;
 mod news;
-pub mod node;
-pub mod pace;
+pub(crate) mod node;
+pub(crate) mod pace;

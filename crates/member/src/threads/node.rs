@@ -9,7 +9,6 @@
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::mailbox::{Mailbox, Turn};
-use crate::metrics::Metrics;
 use crate::peer::Transport;
 use crate::shutdown::die;
 use crate::tasks::queue::Sender;
@@ -21,6 +20,7 @@ use quorate_go_compat::duration_text;
 use quorate_node::Node;
 use quorate_node::api::{Effect, Input, NodeStatus};
 use quorate_store::reader::StoreReader;
+use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ const TICKS_MAX: u32 = 3;
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
 /// The state of the node thread.
-pub struct NodeThread {
+pub(crate) struct NodeThread {
     pub node: Node,
     pub mailbox: Arc<Mailbox>,
     pub waiting: Arc<Waiting>,
@@ -51,7 +51,7 @@ pub struct NodeThread {
 
 impl NodeThread {
     /// Runs until the mailbox is stopped. Then asks the disk and apply threads to stop after their queued tasks.
-    pub async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut turn = Turn::default();
         let mut awaits_applied = false;
         let mut next_tick = Instant::now() + self.tick;

@@ -21,7 +21,7 @@ const OVERDUE_MAX: Duration = Duration::from_millis(2);
 const SILENCE: Duration = Duration::from_millis(50);
 
 /// The start time and the size of the next step of background work.
-pub struct Pace {
+pub(crate) struct Pace {
     step_bytes: usize,
     next: Instant,
     /// When a caller was last served.
@@ -29,39 +29,39 @@ pub struct Pace {
 }
 
 impl Pace {
-    pub fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { step_bytes: STEP_BYTES_MIN, next: now, called: None }
     }
 
     /// Returns how many bytes the next step may work on.
-    pub fn step_bytes(&self) -> usize {
+    pub(crate) fn step_bytes(&self) -> usize {
         self.step_bytes
     }
 
     /// Returns when the next step may start, provided that no caller waits.
-    pub fn next(&self) -> Instant {
+    pub(crate) fn next(&self) -> Instant {
         self.next
     }
 
     /// Records that a caller was served.
-    pub fn served(&mut self, now: Instant) {
+    pub(crate) fn served(&mut self, now: Instant) {
         self.called = Some(now);
     }
 
     /// Returns whether the next step must run even though callers wait.
-    pub fn is_overdue(&self, now: Instant) -> bool {
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         now >= self.next + OVERDUE_MAX
     }
 
     /// Records that no background work is left.
-    pub fn idled(&mut self, now: Instant) {
+    pub(crate) fn idled(&mut self, now: Instant) {
         self.next = now;
     }
 
     /// Records a finished step, and adapts the step size to the target duration. While callers are active, the
     /// following rest lasts as long as the step did. So if other threads preempt this thread, both the step and the
     /// rest get longer.
-    pub fn stepped(&mut self, began: Instant, now: Instant) {
+    pub(crate) fn stepped(&mut self, began: Instant, now: Instant) {
         let took = now - began;
         if took > 2 * STEP {
             self.step_bytes = (self.step_bytes / 2).max(STEP_BYTES_MIN);

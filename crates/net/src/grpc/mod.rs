@@ -12,5 +12,6 @@ mod fuzz;
 mod gzip;
 pub mod head;
 pub mod request;
+pub mod response;
 pub mod room;
 pub mod status;

@@ -9,7 +9,7 @@ use crate::api::patience::RepairWait;
 use crate::api::range::{answer, answer_fields, answer_in_messages};
 use crate::request::{Authorized, Reply, tell_if_slow_range};
 use bytes::Bytes;
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};

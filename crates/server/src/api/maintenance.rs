@@ -5,7 +5,6 @@ use crate::api::kv::unexpected;
 use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
-use quorate_member::metrics::Histogram;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -23,6 +22,7 @@ use quorate_store::outcome::ReplyBody;
 use quorate_store::quota::SHORTAGE;
 use quorate_store::reader::upkeep::shown;
 use quorate_store::times::Unknown;
+use quorate_telemetry::metrics::Histogram;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 

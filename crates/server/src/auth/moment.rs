@@ -1,6 +1,6 @@
 //! The time, on each clock that tokens use, as an argument.
 
-use quorate_member::backend::Backend;
+use quorate_member::Backend;
 use quorate_store::feature_level::FeatureLevel;
 use std::time::Instant;
 

@@ -3,9 +3,9 @@
 use super::token::Token;
 use crate::config::{Config, InitialClusterState};
 use prost::Message;
-use quorate_member::backend::Backend;
-use quorate_member::board::CallError;
+use quorate_member::Backend;
 use quorate_member::peer::{Admission, Transport};
+use quorate_member::{CallError, FOUNDING_TERM};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::join_reply::State;
@@ -24,21 +24,18 @@ struct Admitter {
     /// Only a member that runs with `auto` itself lets the token change its cluster.
     is_open: bool,
     learners_max: u32,
-    /// The term in which members begin, before any election.
-    founding_term: u64,
     /// Held while a member is added.
     adding: Mutex<()>,
 }
 
 /// The peer port's service for members without data.
-pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport, founding_term: u64) -> Admission {
+pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport) -> Admission {
     let admitter = Arc::new(Admitter {
         backend,
         peers,
         token: Token::new(&config.initial_cluster_token),
         is_open: config.initial_cluster_state == InitialClusterState::Auto,
         learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
-        founding_term,
         adding: Mutex::new(()),
     });
     Arc::new(move |body, has_certificate| {
@@ -65,7 +62,7 @@ impl Admitter {
             members: reader.members(),
             heard: self.peers.heard(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.backend.status().term == self.founding_term,
+            is_unelected: self.backend.status().term == FOUNDING_TERM,
             is_seeded: reader.seed() > EMPTY_SEED,
             admitted_id,
             refusal,

@@ -14,11 +14,10 @@ use quorate_backup::health::Health;
 use quorate_backup::key::Key;
 use quorate_backup::ship::{End, Member};
 use quorate_datadir::layout::Folders;
-use quorate_member::backend::Backend;
-use quorate_member::beat;
+use quorate_member::Backend;
+use quorate_member::LogHold;
 use quorate_member::peer::Transport;
-use quorate_member::tasks::queue::Sender;
-use quorate_member::threads::disk::DiskTask;
+use quorate_net::beat;
 use quorate_net::thread::work_behind;
 use quorate_proto::quoratepb::BackupManifest;
 use quorate_store::backup::BackupView;
@@ -113,7 +112,7 @@ impl Backup {
     }
 
     /// Sees to the backup for as long as the member runs.
-    pub(crate) async fn run(self: Arc<Self>, disk: Sender<DiskTask>, free_bytes: fn(&Path) -> u64) {
+    pub(crate) async fn run(self: Arc<Self>, log: LogHold, free_bytes: fn(&Path) -> u64) {
         tokio::spawn(order::follow_settings(self.clone()));
         let (mut held, mut tried) = ((0, 0), 0);
         loop {
@@ -122,7 +121,7 @@ impl Backup {
             // What is free changes all the time: only less of it matters at once.
             if wanted.0 != held.0 || wanted.1 < held.1 {
                 held = wanted;
-                let _ = disk.send_at_once(DiskTask::Hold { from: wanted.0, bytes_max: wanted.1 });
+                log.set(wanted.0, wanted.1);
             }
 
             if let Some(trial) = view.state.trial.filter(|trial| trial.id != tried) {

@@ -7,8 +7,9 @@ use super::{Backup, LOOK_INTERVAL, unix_s};
 use quorate_backup::key::describe;
 use quorate_backup::ship::is_contested;
 use quorate_backup::{catalog, names, retention};
-use quorate_member::board::CallError;
-use quorate_member::{beat, feature_level};
+use quorate_member::CallError;
+use quorate_member::require_feature_level;
+use quorate_net::beat;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest};
@@ -61,7 +62,7 @@ fn with_key(order: BackupOrder, key_id: u64) -> BackupOrder {
 
 async fn require_level(backup: &Backup) -> Result<(), CallError> {
     let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
-    feature_level::require(&backup.backend, &backup.peers, needed).await
+    require_feature_level(&backup.backend, &backup.peers, needed).await
 }
 
 /// The order for `ctl backup start`. With the same place and key, the running one goes on.

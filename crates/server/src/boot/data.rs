@@ -1,7 +1,8 @@
 //! From folders to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
 
-use super::room::make_room;
+use super::room::{self, make_room};
 use crate::auto::{self, Place, Ports};
+use crate::backup;
 use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
 use crate::join::{self, Beginning};
@@ -11,7 +12,7 @@ use quorate_datadir::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_datadir::lock::lock_folder_while;
 use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_datadir::reading_disk::ReadingDisk;
-use quorate_member::metrics::Metrics;
+use quorate_member::Storage;
 use quorate_net::tls::TlsDialer;
 use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
@@ -22,6 +23,7 @@ use quorate_store::error::DiskError;
 use quorate_store::home::Home;
 use quorate_store::reader::StoreStats;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_telemetry::metrics::Metrics;
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -106,18 +108,11 @@ fn lock(config: &Config, folder: &Path) -> anyhow::Result<File> {
     })
 }
 
-/// What a member starts from.
+/// The open files of a member.
 pub(super) struct Data {
-    pub(super) store: Store,
-    pub(super) wal: Wal,
-    pub(super) recovered: wal::Recovered,
-    /// Greater than that of every process that ran with this data before.
-    pub(super) life: u64,
-    pub(super) identity: wal::Identity,
-    /// Of a cluster that is made now.
-    pub(super) initial_members: Vec<Member>,
-    /// See [`imported_leases`].
-    pub(super) imported_leases: Option<Vec<LeaseRecord>>,
+    storage: Storage,
+    /// The members that a new store was given. It is empty at a restart.
+    initial_members: Vec<Member>,
 }
 
 /// Opens store and log, or makes them for a new member. `ports` opens those on which it answers while it waits for its place.
@@ -209,24 +204,48 @@ pub(super) fn open_data(
     if config.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
     }
-    let life = wal.begin_life().with_context(in_wal_root)?;
+    let incarnation = wal.begin_life().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the room more than followers that lag, who get a snapshot then.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
-    Ok(Data { store, wal, recovered, life, identity, initial_members, imported_leases })
+    let storage = Storage { store, wal, recovered, identity, incarnation, imported_leases };
+    Ok(Data { storage, initial_members })
 }
 
 impl Data {
     /// Whether who may do what is as the store has it: no change of that stands in the log of which this member does not know
     /// whether it is committed.
     pub(super) fn rights_are_certain(&self) -> bool {
-        !self.recovered.undecided().iter().any(|entry| Act::changes_rights(entry.data.clone()))
+        !self.storage.recovered.undecided().iter().any(|entry| Act::changes_rights(entry.data.clone()))
+    }
+
+    /// Logs the members of a new store, and returns the files for the member's start.
+    pub(super) fn into_storage(self, config: &Config) -> anyhow::Result<Storage> {
+        let Self { mut storage, initial_members } = self;
+        for member in &initial_members {
+            tracing::info!(
+                "cluster-id" = format!("{:x}", storage.identity.cluster_id),
+                "local-member-id" = format!("{:x}", storage.identity.member_id),
+                "added-peer-id" = format!("{:x}", member.id),
+                "added-peer-peer-urls" = member.peer_ur_ls.join(","),
+                "added member"
+            );
+        }
+
+        // The first checkpoint must not release entries that the backup still lacks.
+        let reader = storage.store.reader();
+        let free_bytes = room::free_bytes(&folders(config).wal_folder());
+        let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
+        storage.wal.hold(from, bytes_max)?;
+
+        tell_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
+        Ok(storage)
     }
 }
 
 /// What `--bootstrap-defrag-threshold-megabytes` comes to: free space is given back by itself.
-pub(super) fn tell_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
+fn tell_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
     if threshold_megabytes > 0 {
         tracing::info!(
             "current-db-size-bytes" = stats.disk_bytes,

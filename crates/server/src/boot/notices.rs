@@ -1,7 +1,7 @@
 //! Log lines about states that no single request causes. They have etcd's words, because alerts and runbooks look for them.
 
 use crate::process;
-use quorate_member::beat;
+use quorate_net::beat;
 use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_store::reader::StoreReader;

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::service::tell_ready;
-use quorate_member::backend::Backend;
+use quorate_member::Backend;
 use quorate_member::peer::Transport;
 use quorate_net::connection::Traffic;
 use quorate_net::listen::Listener;

@@ -5,7 +5,7 @@
 //! to whatever was written last.
 
 use quorate_datadir::layout::{Folders, WAL_SEGMENT_BYTES};
-use quorate_member::beat;
+use quorate_net::beat;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{File, read_dir, remove_file};
 use std::io;

@@ -9,10 +9,11 @@ use crate::auth::options::{self, TokenOptions};
 use crate::backup::BackupSettings;
 use quorate_datadir::layout::Folders;
 use quorate_go_compat::urls::{self, Address};
-use quorate_member::logging::LogFormat;
+use quorate_member::REQUEST_BYTES_MAX;
 use quorate_net::access::{Allowed, HttpSettings};
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::TlsSettings;
+use quorate_telemetry::logging::LogFormat;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,8 +24,6 @@ const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 /// Longer election timeouts are refused, as in etcd.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-/// Larger requests are refused, whatever the flag says: one must fit the queues between threads and members twice.
-pub(crate) const REQUEST_BYTES_MAX: u64 = 32 << 20;
 
 /// What a member is told when it starts. Consistent: nothing below checks it again.
 #[derive(Clone, Debug)]

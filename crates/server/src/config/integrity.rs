@@ -2,8 +2,8 @@
 //!
 //! Owns the meeting of etcd's flags for comparing with our own. The invariant is [`super::Config`]'s.
 
+use super::features::Features;
 use super::given::Lookup;
-use quorate_member::features::Features;
 use std::time::Duration;
 
 /// What a member is told about its data.

@@ -5,6 +5,7 @@
 
 mod checks;
 mod discovery;
+mod features;
 mod file;
 mod given;
 mod help;
@@ -20,10 +21,10 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use checks::REQUEST_BYTES_MAX;
 pub use checks::{Config, InitialClusterState};
 pub(crate) use checks::{member_text, parse_cluster};
 pub use discovery::{Finding, Password, RegistrySettings};
+pub use features::Features;
 pub use given::Note;
 pub use help::{expectation_text, flags_text, usage_text};
 pub use integrity::IntegritySettings;

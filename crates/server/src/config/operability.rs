@@ -2,15 +2,15 @@
 //!
 //! Owns the rules of these flags in etcd's words. The invariant is [`super::Config`]'s: what exists is consistent.
 
+use super::features::Features;
 use super::given::{Lookup, Note};
 use quorate_go_compat::parse_nanoseconds;
 use quorate_go_compat::urls::{self, Address};
-pub use quorate_member::compactor::AutoCompaction;
-use quorate_member::features::Features;
-use quorate_member::logging::LogRotation;
-use quorate_member::metrics::MetricsDetail;
-use quorate_member::spans::TracingConfig;
+pub use quorate_member::AutoCompaction;
 use quorate_net::access::DebugPages;
+use quorate_telemetry::logging::LogRotation;
+use quorate_telemetry::metrics::MetricsDetail;
+use quorate_telemetry::spans::TracingConfig;
 use std::time::Duration;
 
 /// Samples per million that mean every request.

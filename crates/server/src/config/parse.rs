@@ -1,12 +1,12 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
 use super::checks::{self, Config};
+use super::features::Features;
 use super::file;
 use super::given::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
 use quorate_go_compat::go_flags::{Reader, brief};
 use quorate_go_compat::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
-use quorate_member::features::Features;
 
 /// What a command line asks for.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use super::parse::{Parsed, check};
 use super::{
     Config, ConfigError, FLAGS, Finding, InitialClusterState, Kind, Support, expectation_text, flags_text, parse,
 };
-use quorate_member::logging::LogFormat;
 use quorate_net::tls::TlsVersion;
+use quorate_telemetry::logging::LogFormat;
 use std::path::Path;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@ use crate::http::parameters;
 use crate::surface::ClientSurface;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{TEXT, content, refusal};

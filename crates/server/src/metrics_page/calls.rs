@@ -2,10 +2,10 @@
 
 use super::by_success;
 use crate::surface::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, label};
-use quorate_member::metrics::{Metrics, StreamFailure};
 use quorate_net::grpc::status::Code;
 use quorate_proto::method::Method;
+use quorate_telemetry::metrics::exposition::{Exposition, label};
+use quorate_telemetry::metrics::{Metrics, StreamFailure};
 
 pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
     let metrics = &surface.metrics;

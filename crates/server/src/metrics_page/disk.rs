@@ -1,7 +1,7 @@
 //! How long the disk takes.
 
 use crate::surface::ClientSurface;
-use quorate_member::metrics::exposition::Exposition;
+use quorate_telemetry::metrics::exposition::Exposition;
 
 pub(super) fn disk(out: &mut Exposition, surface: &ClientSurface) {
     let commits = &surface.metrics.backend_commit_seconds;

@@ -11,8 +11,8 @@ pub(crate) use calls::method_labels;
 pub(crate) use process::{client_memory, figures};
 
 use crate::surface::ClientSurface;
-use quorate_member::metrics::Histogram;
-use quorate_member::metrics::exposition::Exposition;
+use quorate_telemetry::metrics::Histogram;
+use quorate_telemetry::metrics::exposition::Exposition;
 
 /// The text of `/metrics`.
 pub(crate) fn page(surface: &ClientSurface) -> String {

@@ -1,8 +1,8 @@
 //! Traffic with the other members.
 
 use crate::surface::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, label};
-use quorate_member::metrics::{Counter, PeerCounters, Transfers};
+use quorate_telemetry::metrics::exposition::{Exposition, label};
+use quorate_telemetry::metrics::{Counter, PeerCounters, Transfers};
 use std::sync::Arc;
 
 pub(super) fn network(out: &mut Exposition, surface: &ClientSurface) {

@@ -2,10 +2,10 @@
 
 use super::by_success;
 use crate::surface::ClientSurface;
-use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::version;
 use quorate_net::version::major_minor;
 use quorate_store::operation_counts::OperationCounts;
+use quorate_telemetry::metrics::exposition::{Exposition, label};
 
 pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {
     let applied_index = surface.backend.reader().applied_index();
@@ -41,7 +41,7 @@ pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {
     out.gauge("etcd_server_go_version", "Which Go version server is running with. This server is not a Go program.")
         .show_each([(label("server_go_version", "none"), 1u64)]);
     out.gauge("etcd_server_feature_enabled", "Whether or not a feature is enabled. 1 is enabled, 0 is not.").show_each(
-        metrics.features.all().map(|(gate, enabled)| {
+        surface.features.all().map(|(gate, enabled)| {
             ([label("name", gate.name), label("stage", gate.stage.name())].join(","), u64::from(enabled))
         }),
     );

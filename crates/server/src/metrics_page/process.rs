@@ -2,9 +2,9 @@
 
 use crate::process as system;
 use crate::surface::ClientSurface;
-use quorate_member::logging;
-use quorate_member::metrics::exposition::{Exposition, label};
 use quorate_net::load::{Loads, What};
+use quorate_telemetry::logging;
+use quorate_telemetry::metrics::exposition::{Exposition, label};
 
 pub(super) fn process(out: &mut Exposition, surface: &ClientSurface) {
     figures(out, surface.threads.tasks());

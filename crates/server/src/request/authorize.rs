@@ -6,7 +6,7 @@
 use super::Request;
 use super::authorized::{Authorized, Who};
 use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerprint};
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
 use quorate_net::turns;

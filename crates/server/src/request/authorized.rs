@@ -3,7 +3,7 @@
 
 use super::{Gate, Request};
 use crate::auth::{Authenticator, Identity};
-use quorate_member::backend::Backend;
+use quorate_member::Backend;
 use quorate_member::peer::Transport;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::Opened;

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use futures::Stream;
 use http::HeaderMap;
 use http::header::HeaderValue;
-use quorate_member::metrics::Metrics;
-use quorate_member::spans::{OpenSpan, Stages, TRACEPARENT};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::{Kind, Method};
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::{OpenSpan, Stages, TRACEPARENT};
 use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -198,12 +198,11 @@ impl Stream for Recorded {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_member::features::Features;
-    use quorate_member::metrics::{Histogram, MetricsDetail};
+    use quorate_telemetry::metrics::{Histogram, MetricsDetail};
 
     #[test]
     fn times_of_methods_are_kept_when_they_are_asked_for() {
-        let metrics = Metrics::with_detail(MetricsDetail::Extensive, Features::default());
+        let metrics = Metrics::with_detail(MetricsDetail::Extensive);
         count(&metrics, Method::Put, false, Code::Ok, 0.1);
         let counted = metrics.method(Method::Put).handling_seconds.as_ref().map(Histogram::count);
         assert_eq!(counted, Some(1));

@@ -5,8 +5,7 @@
 use super::{Gate, Record};
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
-use quorate_member::logging;
-use quorate_member::timeline::Stages;
+use quorate_member::Stages;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, decode};
 use quorate_net::grpc::status::Status;
 use quorate_proto::Message;
@@ -18,6 +17,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::method::{Kind, Method, Property};
 use quorate_store::error::Error;
 use quorate_store::reader::RangeReply;
+use quorate_telemetry::logging;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};

@@ -4,8 +4,8 @@
 //! [`quorate_store::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
 //! use the reserve above the quota.
 
-use quorate_member::backend::Backend;
-use quorate_member::board::CallError;
+use quorate_member::Backend;
+use quorate_member::CallError;
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};

@@ -7,7 +7,7 @@ use crate::request::Authorized;
 use crate::v2_accounts::documents::{GUEST, ROOT, Refused, Role, User};
 use crate::v2_accounts::{Document, Failure, Lookup, now_ns, refused};
 use bytes::Bytes;
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::v2_change::Method;
 use quorate_store::v2::{Code, Fault, SECURITY};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::room::NO_ROOM;

@@ -23,7 +23,7 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::Limited;
-use quorate_member::board::CallError;
+use quorate_member::CallError;
 use quorate_net::connection::Sent;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};

@@ -5,9 +5,9 @@ use crate::request::Authorized;
 use http::{Method, Response, StatusCode};
 use quorate_go_compat::duration_text;
 use quorate_go_compat::{since_1970_ns, time_text};
-use quorate_member::metrics::Rate;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::content;
+use quorate_telemetry::metrics::Rate;
 use serde_json::json;
 use std::fmt::Write as _;
 

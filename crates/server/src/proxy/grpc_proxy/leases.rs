@@ -4,11 +4,11 @@
 //! one member does.
 
 use super::{Proxy, passes};
+use crate::remote::Conversation;
 use crate::request::Stopping;
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use quorate_member::remote::Conversation;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{MessageReader, decode, framed, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};

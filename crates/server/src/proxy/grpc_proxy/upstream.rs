@@ -1,10 +1,11 @@
 //! One request to the cluster, for a client or for the proxy itself.
 
 use super::Proxy;
+use crate::remote::{Repeat, message_body};
 use bytes::Bytes;
 use http::HeaderMap;
-use quorate_member::remote::{Answer, Messages, Repeat, message_body};
 use quorate_net::grpc::request::framed_bytes;
+use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::Status;
 use quorate_net::load::Opened;
 use quorate_net::turns;
@@ -36,14 +37,14 @@ pub(super) async fn send(
     method: Method,
     metadata: &HeaderMap,
     message: &Bytes,
-) -> Result<Answer, Status> {
+) -> Result<CallResponse, Status> {
     let message = framed_bytes(message);
     let repeat = if method.has(Property::ReadOnly) { Repeat::Harmless(message.clone()) } else { Repeat::Never };
     proxy.remote.send(method, metadata, message_body(message), repeat).await
 }
 
 /// The messages of an answer that the proxy must hold whole. They count for `connection`.
-pub(super) fn messages(proxy: &Proxy, connection: &Opened, answer: Answer) -> Messages {
+pub(super) fn messages(proxy: &Proxy, connection: &Opened, answer: CallResponse) -> Messages {
     let mut messages = answer.messages(proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX));
     messages.count_for(connection.clone());
     messages

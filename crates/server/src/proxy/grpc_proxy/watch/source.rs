@@ -5,9 +5,9 @@
 
 use crate::proxy::grpc_proxy::read_ahead::GRACE;
 use crate::proxy::grpc_proxy::{Proxy, passes};
+use crate::remote::{Conversation, STREAM_WINDOW_BYTES};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use quorate_member::remote::{Conversation, STREAM_WINDOW_BYTES};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{Held, Opened, What};

@@ -18,7 +18,6 @@ pub use counts::{Counts, DiskTimes, RepairCounters, ScrubCounters, SpanCounters}
 pub use histogram::Histogram;
 pub use peers::{PeerCounters, RoundTrips, Transfers};
 
-use crate::features::Features;
 use cluster_versions::ClusterVersions;
 use exposition::Exposition;
 use parking_lot::Mutex;
@@ -167,7 +166,6 @@ impl ClientVersions {
 /// All that is counted. One per server.
 #[derive(Debug)]
 pub struct Metrics {
-    pub features: Features,
     methods: Vec<MethodCounters>,
     pub client_versions: ClientVersions,
     pub peers: Mutex<BTreeMap<u64, Arc<PeerCounters>>>,
@@ -229,11 +227,11 @@ impl Default for Metrics {
 impl Metrics {
     /// Everything at zero.
     pub fn new() -> Self {
-        Self::with_detail(MetricsDetail::Basic, Features::default())
+        Self::with_detail(MetricsDetail::Basic)
     }
 
-    /// Everything at zero, in as much detail as is asked for. `features` are shown as they are.
-    pub fn with_detail(detail: MetricsDetail, features: Features) -> Self {
+    /// Everything at zero, in as much detail as is asked for.
+    pub fn with_detail(detail: MetricsDetail) -> Self {
         let seconds = || Histogram::exponential(0.001, 2.0, 14);
         let apply_seconds = || Histogram::exponential(0.0001, 2.0, 20);
         let apply_times = |_: usize| ApplyTimes { succeeded_seconds: apply_seconds(), failed_seconds: apply_seconds() };
@@ -250,7 +248,6 @@ impl Metrics {
             },
         };
         Self {
-            features,
             methods: Method::ALL.iter().map(method).collect(),
             client_versions: ClientVersions::default(),
             cluster_versions: ClusterVersions::default(),

@@ -43,7 +43,7 @@ const ALL_ALPHA: usize = 0;
 const ALL_BETA: usize = 1;
 
 /// Every gate, by name. The first two switch all others of their stage that are not named themselves.
-pub const FEATURE_GATES: [FeatureGate; 11] = [
+pub(super) const FEATURE_GATES: [FeatureGate; 11] = [
     gate("AllAlpha", Stage::Alpha, false),
     gate("AllBeta", Stage::Beta, false),
     gate("CompactHashCheck", Stage::Alpha, false),

@@ -1,5 +1,10 @@
-//! What a server answers: messages, then how the call ended.
+//! Reads the response to a call that this process makes: the messages, and then the call's status.
 
+use crate::grpc::body::{Chunk, ChunkStream};
+use crate::grpc::bounds::MessageBounds;
+use crate::grpc::request::MessageReader;
+use crate::grpc::status::{Code, Status};
+use crate::load::{Held, Opened};
 use bytes::Bytes;
 use futures::stream;
 use http::{HeaderMap, Response, StatusCode};
@@ -7,20 +12,15 @@ use http_body::{Body, Frame};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::bounds::MessageBounds;
-use quorate_net::grpc::request::MessageReader;
-use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{Held, Opened};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-/// An answer that has begun.
+/// A response whose headers have arrived.
 #[derive(Debug)]
-pub struct Answer {
+pub struct CallResponse {
     headers: HeaderMap,
     body: Incoming,
     /// The head said already that all went well, and nothing follows.
@@ -38,9 +38,9 @@ fn outcome(trailers: Option<&HeaderMap>) -> Result<(), Status> {
     trailers.and_then(Status::read).unwrap_or_else(silent)
 }
 
-impl Answer {
+impl CallResponse {
     /// Looks at an answer's head; the error is the call's, if the head says it all.
-    pub(crate) fn new(response: Response<Incoming>) -> Result<Self, Status> {
+    pub fn new(response: Response<Incoming>) -> Result<Self, Status> {
         let (parts, body) = response.into_parts();
         let is_over = match Status::read(&parts.headers) {
             Some(Err(status)) => return Err(status),

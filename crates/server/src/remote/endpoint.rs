@@ -2,7 +2,6 @@
 //!
 //! The invariant: one caller connects at a time, and those who waited for it share what came of it.
 
-use crate::peer::{DialError, open_outside};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::uri::{Authority, Scheme, Uri};
@@ -13,6 +12,7 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
+use quorate_member::peer::{DialError, open_outside};
 use quorate_net::grpc::request::framed;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::method::Method;
@@ -21,7 +21,7 @@ use std::error::Error;
 use std::time::{Duration, Instant};
 
 /// Bytes that a server may send on one stream ahead of being read.
-pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Bytes of a request that wait for the server to take them.
@@ -35,27 +35,27 @@ const REST: Duration = Duration::from_secs(1);
 pub(super) type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 /// The body of a call with one framed message.
-pub fn message_body(framed: Bytes) -> RequestBody {
+pub(crate) fn message_body(framed: Bytes) -> RequestBody {
     Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unreachable {
-    pub reason: String,
+pub(crate) struct Unreachable {
+    pub(crate) reason: String,
     /// One side does not take the other's certificate, or speaks no TLS: time does not heal that.
-    pub is_refusal: bool,
+    pub(crate) is_refusal: bool,
 }
 
 /// How connections to endpoints are made and kept.
-pub struct RemoteSettings {
-    pub dialer: TlsDialer,
+pub(crate) struct RemoteSettings {
+    pub(crate) dialer: TlsDialer,
     /// Longest wait for a connection.
-    pub dial_timeout: Duration,
+    pub(crate) dial_timeout: Duration,
     /// Interval of pings, and the longest wait for an answer; `None`: no pings.
-    pub keep_alive: Option<(Duration, Duration)>,
+    pub(crate) keep_alive: Option<(Duration, Duration)>,
     /// Whether connections without a call are asked, too.
-    pub pings_idle: bool,
+    pub(crate) pings_idle: bool,
 }
 
 /// A server.

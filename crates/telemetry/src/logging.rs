@@ -6,6 +6,8 @@
 //! Levels beyond `tracing`'s are told by the event's target: `fatal` for what ends the process, `panic` for a broken
 //! invariant.
 
+#[cfg(any(test, feature = "testing"))]
+pub mod capture;
 mod journal;
 mod reading;
 mod rotation;
@@ -313,25 +315,9 @@ fn json_text(text: &str) -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
+    use super::capture::lines;
     use super::*;
-    use std::sync::Arc;
-
-    struct Capture(LogFormat, Arc<Mutex<Vec<String>>>);
-
-    impl<S: Subscriber> Layer<S> for Capture {
-        fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
-            self.1.lock().push(render(event, level_name(event.metadata()), self.0, "T"));
-        }
-    }
-
-    /// The lines that `emit` logs on this thread.
-    pub(crate) fn lines(format: LogFormat, emit: impl FnOnce()) -> Vec<String> {
-        let lines = Arc::new(Mutex::new(Vec::new()));
-        let subscriber = tracing_subscriber::registry().with(Capture(format, lines.clone()));
-        tracing::subscriber::with_default(subscriber, emit);
-        std::mem::take(&mut *lines.lock())
-    }
 
     #[test]
     fn a_line_is_one_json_object_whatever_is_in_it() {

@@ -5,7 +5,6 @@
 
 use super::{Span, otlp};
 use crate::metrics::Metrics;
-use crate::remote::Answer;
 use crate::spans::TracingConfig;
 use anyhow::Context;
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use http_body_util::Full;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_net::grpc::request::framed;
+use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Status, percent_decoded};
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,7 +147,7 @@ impl Exporter {
         request.headers_mut().extend(self.headers.clone());
         let response = connection.send_request(request).await.context("the request broke")?;
         let answer = async {
-            let mut messages = Answer::new(response)?.messages(ANSWER_BYTES_MAX);
+            let mut messages = CallResponse::new(response)?.messages(ANSWER_BYTES_MAX);
             while messages.next().await?.is_some() {}
             Ok(())
         };

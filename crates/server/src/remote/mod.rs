@@ -3,10 +3,8 @@
 //! Owns endpoints, the connections to them and whose turn it is, and what an answer says. Knows no service. The invariant:
 //! a request is heard twice only where its caller says that this does no harm.
 
-mod answer;
 mod endpoint;
 mod pool;
 
-pub use answer::{Answer, Messages};
-pub use endpoint::{RemoteSettings, STREAM_WINDOW_BYTES, message_body};
-pub use pool::{Conversation, Remote, Repeat};
+pub(crate) use endpoint::{RemoteSettings, STREAM_WINDOW_BYTES, message_body};
+pub(crate) use pool::{Conversation, Remote, Repeat};

@@ -1,6 +1,5 @@
 //! The endpoints of one cluster: which of them gets the next request, and who is asked instead when it is gone.
 
-use super::answer::{Answer, Messages};
 use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
 use bytes::Bytes;
 use futures::Stream;
@@ -11,6 +10,7 @@ use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::grpc::request::framed;
+use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;
 use quorate_proto::method::Method;
@@ -27,10 +27,10 @@ fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBod
 }
 
 /// A call with messages both ways, which stays open until it is dropped.
-pub struct Conversation {
+pub(crate) struct Conversation {
     /// Takes framed messages.
-    pub requests: mpsc::Sender<Bytes>,
-    pub answers: Messages,
+    pub(crate) requests: mpsc::Sender<Bytes>,
+    pub(crate) answers: Messages,
 }
 
 /// Messages of a conversation that wait to be sent.
@@ -38,7 +38,7 @@ const REQUESTS_MAX: usize = 16;
 
 /// Whether a request may be asked of another server when the first one may have heard it.
 #[derive(Clone, Debug)]
-pub enum Repeat {
+pub(crate) enum Repeat {
     Never,
     /// It changes nothing: this is its framed message.
     Harmless(Bytes),
@@ -59,7 +59,7 @@ impl Server {
 }
 
 /// A cluster, reached through any of its endpoints.
-pub struct Remote {
+pub(crate) struct Remote {
     settings: Arc<RemoteSettings>,
     endpoints: Mutex<Vec<Server>>,
     turn: AtomicUsize,
@@ -69,7 +69,7 @@ pub struct Remote {
 
 impl Remote {
     /// Connects to nobody yet.
-    pub fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
+    pub(crate) fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
         let endpoints = endpoints.into_iter().map(Server::new).collect();
         Self {
             settings: Arc::new(settings),
@@ -80,12 +80,12 @@ impl Remote {
     }
 
     /// The endpoints, as URLs.
-    pub fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.endpoints.lock().iter().map(|server| server.calls.address.to_string()).collect()
     }
 
     /// Takes these endpoints instead; connections to those that stay are kept. Whether anything changed.
-    pub fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
+    pub(crate) fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
         let mut endpoints = self.endpoints.lock();
         let is_known = |address: &Address| endpoints.iter().any(|server| server.calls.address == *address);
         if addresses.len() == endpoints.len() && addresses.iter().all(is_known) {
@@ -119,7 +119,7 @@ impl Remote {
     }
 
     /// Waits until somebody is connected; the error is the last endpoint's.
-    pub async fn reach(&self) -> Result<(), Unreachable> {
+    pub(crate) async fn reach(&self) -> Result<(), Unreachable> {
         let mut last = Unreachable { reason: "there is no endpoint".to_owned(), is_refusal: true };
         let mut is_refusal = true;
         for endpoint in self.in_turn(false) {
@@ -133,13 +133,13 @@ impl Remote {
     }
 
     /// Sends a request to the first endpoint that takes it. `metadata`: everything but what HTTP/2 and gRPC demand.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         metadata: &HeaderMap,
         body: RequestBody,
         repeat: Repeat,
-    ) -> Result<Answer, Status> {
+    ) -> Result<CallResponse, Status> {
         let mut body = body;
         let mut last = "there is no endpoint".to_owned();
         let mut endpoints = self.in_turn(matches!(method, Method::Watch | Method::Observe));
@@ -167,7 +167,7 @@ impl Remote {
             let request = endpoint.request(method, metadata.clone(), body);
             let mut failure = match sender.try_send_request(request).await {
                 Ok(response) => {
-                    let answer = Answer::new(response);
+                    let answer = CallResponse::new(response);
                     if let Err(status) = &answer
                         && status.code == Code::Unavailable
                     {
@@ -192,7 +192,12 @@ impl Remote {
     }
 
     /// Begins a call with messages both ways by a first, framed one.
-    pub async fn converse(&self, method: Method, metadata: &HeaderMap, first: Bytes) -> Result<Conversation, Status> {
+    pub(crate) async fn converse(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+    ) -> Result<Conversation, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
@@ -201,7 +206,7 @@ impl Remote {
     }
 
     /// A unary call of this process, which fails after `patience`.
-    pub async fn call<Q: Message, A: Message + Default>(
+    pub(crate) async fn call<Q: Message, A: Message + Default>(
         &self,
         method: Method,
         metadata: &HeaderMap,

@@ -3,8 +3,8 @@
 //! One row for each ten seconds: rates and percentiles of what happened between two looks. Bounded by the hour.
 
 use super::{Histogram, Metrics};
-use crate::beat;
 use parking_lot::Mutex;
+use quorate_net::beat;
 use quorate_net::grpc::status::Code;
 use quorate_store::reader::StoreReader;
 use serde_json::{Value, json};

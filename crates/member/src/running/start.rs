@@ -1,0 +1,239 @@
+//! Starts a member: wires the node, disk and apply threads together, and spawns the background tasks.
+
+use super::RunningMember;
+use crate::backend::{Backend, BackendParts, Identity};
+use crate::board::{Clock, StatusBoard};
+use crate::cluster_clock::ClusterClock;
+use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
+use crate::mailbox::Mailbox;
+use crate::peer::{PeerConfig, Transport};
+use crate::tasks::queue::{self, Sender};
+use crate::tasks::snapshots::SnapshotRoom;
+use crate::tasks::{ApplyTask, TASKS_MAX};
+use crate::threads::apply::ApplyThread;
+use crate::threads::checkpoints::Checkpoints;
+use crate::threads::disk::DiskTask;
+use crate::threads::node::NodeThread;
+use crate::threads::pace::Pace;
+use crate::waiting::Waiting;
+use crate::{cluster_version, compactor, feature_level, integrity, quota_watch, threads, time_marks, time_of_day};
+use anyhow::Context;
+use quorate_net::client_threads::ClientThreads;
+use quorate_net::thread;
+use quorate_net::tls::TlsDialer;
+use quorate_node::Node;
+use quorate_node::api::NodeStatus;
+use quorate_node::apply::Applier;
+use quorate_node::wal::{self, Wal};
+use quorate_store::reader::StoreReader;
+use quorate_store::store::Store;
+use quorate_telemetry::metrics::Metrics;
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// The queues and tables that the threads of a member share.
+struct Wiring<'a> {
+    config: &'a MemberConfig,
+    identity: wal::Identity,
+    reader: StoreReader,
+    metrics: Arc<Metrics>,
+    clock: Clock,
+    cluster_clock: Arc<ClusterClock>,
+    status: StatusBoard,
+    mailbox: Arc<Mailbox>,
+    waiting: Arc<Waiting>,
+    snapshots: Arc<SnapshotRoom>,
+    disk: Sender<DiskTask>,
+    apply: Sender<ApplyTask>,
+}
+
+impl RunningMember {
+    /// Starts a member. Its background tasks run on the tokio runtime of the caller, and on the threads for clients.
+    ///
+    /// # Errors
+    /// A thread cannot be started.
+    pub fn start(
+        config: &MemberConfig,
+        storage: Storage,
+        dialer: Arc<TlsDialer>,
+        metrics: Arc<Metrics>,
+        client_threads: &ClientThreads,
+    ) -> anyhow::Result<Self> {
+        let Storage { store, wal, mut recovered, identity, incarnation, imported_leases } = storage;
+        recovered.hard_state.term = recovered.hard_state.term.max(FOUNDING_TERM);
+        let mut position = store.position();
+        position.leases = imported_leases.unwrap_or(position.leases);
+
+        let (disk, disk_tasks) = queue::bounded(TASKS_MAX);
+        let (apply, apply_tasks) = queue::bounded(TASKS_MAX);
+        let wiring = Wiring {
+            config,
+            identity,
+            reader: store.reader(),
+            metrics,
+            clock: Clock::start(),
+            cluster_clock: Arc::default(),
+            status: StatusBoard::new(NodeStatus { id: identity.member_id, ..NodeStatus::default() }),
+            mailbox: Arc::default(),
+            waiting: Arc::new(Waiting::new(rand::random(), client_threads.count())),
+            snapshots: Arc::default(),
+            disk,
+            apply,
+        };
+        if let Some(time_ns) = position.v2_time_ns {
+            wiring.cluster_clock.follow_v2(Instant::now(), time_ns);
+        }
+
+        // The connections between members run on the node's thread, so that no message costs the wake-up of another thread.
+        let node_runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .context("cannot start the node's runtime")?;
+        let peers = wiring.transport(dialer, node_runtime.handle().clone());
+        if config.initial_check {
+            integrity::check_at_start(&wiring.reader);
+        }
+
+        let node_config = config.node(identity.member_id, incarnation, peers.config().process);
+        let node = wiring.node_thread(Node::new(node_config, recovered, position, wiring.clock.now_ms()), &peers);
+        threads::history::start(wiring.reader.watch_hub()).context("cannot start the thread for history")?;
+        let threads = vec![
+            wiring.spawn_disk_thread(wal, disk_tasks)?,
+            wiring.spawn_apply_thread(store, apply_tasks, &peers)?,
+            thread::spawn("node", move || node_runtime.block_on(node.run())).context("cannot start the node thread")?,
+        ];
+
+        let backend = wiring.handle(client_threads.count());
+        wiring.spawn_tasks(&backend, &peers, client_threads);
+        let version_task = tokio::spawn(cluster_version::run(backend.clone(), peers.clone()));
+
+        let Wiring { mailbox, waiting, disk, .. } = wiring;
+        let election_timeout = Duration::from_millis(config.election_timeout_ms);
+        Ok(Self { backend, peers, mailbox, waiting, disk, threads, version_task, election_timeout })
+    }
+}
+
+impl Wiring<'_> {
+    /// Creates the transport, which begins to connect to the members that the store names.
+    fn transport(&self, dialer: Arc<TlsDialer>, runtime: Handle) -> Transport {
+        let peers = Transport::new(PeerConfig {
+            cluster_id: self.identity.cluster_id,
+            member_id: self.identity.member_id,
+            // The incarnation would not do, because a copy of the data folder has the same one.
+            process: rand::random::<u64>().max(1),
+            given_urls: self.config.given_peer_urls.clone(),
+            frame_bytes_max: FRAME_BYTES_MAX,
+            mailbox: self.mailbox.clone(),
+            reader: self.reader.clone(),
+            apply: self.apply.clone(),
+            snapshots: self.snapshots.clone(),
+            metrics: self.metrics.clone(),
+            dialer,
+            runtime,
+            bulk_runtime: Handle::current(),
+            removal: Arc::default(),
+            cluster_clock: self.cluster_clock.clone(),
+        });
+
+        peers.refresh(&self.reader.members(), |id| self.reader.is_removed(id));
+        peers
+    }
+
+    fn node_thread(&self, node: Node, peers: &Transport) -> NodeThread {
+        NodeThread {
+            node,
+            reader: self.reader.clone(),
+            mailbox: self.mailbox.clone(),
+            waiting: self.waiting.clone(),
+            clock: self.clock,
+            status: self.status.clone(),
+            disk: self.disk.clone(),
+            apply: self.apply.clone(),
+            peers: peers.clone(),
+            snapshots: self.snapshots.clone(),
+            metrics: self.metrics.clone(),
+            tick: Duration::from_millis(self.config.heartbeat_interval_ms),
+        }
+    }
+
+    fn spawn_disk_thread(&self, wal: Wal, tasks: queue::Receiver<DiskTask>) -> anyhow::Result<JoinHandle<()>> {
+        let mailbox = self.mailbox.clone();
+        let metrics = self.metrics.clone();
+        thread::spawn("disk", move || threads::disk::run(wal, &tasks, &mailbox, &metrics))
+            .context("cannot start the disk thread")
+    }
+
+    fn spawn_apply_thread(
+        &self,
+        store: Store,
+        tasks: queue::Receiver<ApplyTask>,
+        peers: &Transport,
+    ) -> anyhow::Result<JoinHandle<()>> {
+        let checkpoints = Checkpoints::start(self.apply.clone(), self.metrics.clone())
+            .context("cannot start the thread for checkpoints")?;
+        let apply = ApplyThread {
+            applier: Applier::new(store, self.identity.member_id),
+            tasks,
+            mailbox: self.mailbox.clone(),
+            waiting: self.waiting.clone(),
+            snapshots: self.snapshots.clone(),
+            peers: peers.clone(),
+            metrics: self.metrics.clone(),
+            snapshot_count: self.config.snapshot_count,
+            slow_apply: self.config.limits.slow_apply,
+            checkpoints,
+            entries_since_checkpoint: 0,
+            is_checkpoint_wanted: false,
+            compaction: None,
+            defragmenting: Vec::new(),
+            pace: Pace::new(Instant::now()),
+            give_back_next: Instant::now(),
+        };
+
+        thread::spawn("apply", move || apply.run()).context("cannot start the apply thread")
+    }
+
+    fn handle(&self, client_threads: usize) -> Backend {
+        let wal::Identity { cluster_id, member_id } = self.identity;
+        Backend::new(BackendParts {
+            reader: self.reader.clone(),
+            identity: Identity { cluster_id, member_id, name: self.config.name.clone() },
+            limits: self.config.limits,
+            mailbox: self.mailbox.clone(),
+            apply: self.apply.clone(),
+            waiting: self.waiting.clone(),
+            status: self.status.clone(),
+            clock: self.clock,
+            cluster_clock: self.cluster_clock.clone(),
+            election_timeout_ms: self.config.election_timeout_ms,
+            metrics: self.metrics.clone(),
+            client_threads,
+        })
+    }
+
+    fn spawn_tasks(&self, backend: &Backend, peers: &Transport, client_threads: &ClientThreads) {
+        client_threads.spawn_on_each(|| backend.clone().run_gathering());
+        client_threads.spawn_on_each(|| backend.clone().run_lease_gathering());
+        client_threads.spawn_on_each(|| backend.clone().run_delivery());
+
+        tokio::spawn(backend.clone().run_expiry());
+        tokio::spawn(time_of_day::run(backend.clone(), peers.clone()));
+        tokio::spawn(feature_level::run(backend.clone(), peers.clone()));
+        tokio::spawn(time_marks::run(backend.clone()));
+        tokio::spawn(quota_watch::run(backend.clone(), peers.clone()));
+        tokio::spawn(integrity::watch(self.reader.clone(), self.apply.clone(), self.mailbox.clone()));
+
+        let config = self.config;
+        if config.scrub_bytes_per_second > 0 {
+            tokio::spawn(integrity::scrub(self.reader.clone(), self.metrics.clone(), config.scrub_bytes_per_second));
+        }
+        if let Some(retention) = config.auto_compaction {
+            tokio::spawn(compactor::run(backend.clone(), retention));
+        }
+        if !config.downgrade_check.is_zero() {
+            tokio::spawn(cluster_version::run_downgrade_check(backend.clone(), peers.clone(), config.downgrade_check));
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
+
+use super::ready::Served;
+use crate::api::cluster::promotion;
+use crate::auto;
+use crate::config::Config;
+use crate::http::watching;
+use crate::port::accept_clients;
+use crate::surface::ClientSurface;
+use anyhow::Context;
+use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
+use quorate_go_compat::urls::Address;
+use quorate_member::{RunningMember, peer};
+use quorate_net::connection::Traffic;
+use quorate_net::listen::{Claim, Listener, ReusePort, claim_all, client_connections_max, listen_all};
+use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Semaphore, watch};
+
+/// How long a member that stops waits for its clients' connections to end.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The TLS settings of the listeners, and of the connections to other members.
+pub(super) struct Tls {
+    clients: Option<Arc<TlsAcceptor>>,
+    metrics: Option<Arc<TlsAcceptor>>,
+    peers: Option<Arc<TlsAcceptor>>,
+    pub(super) dialer: Arc<TlsDialer>,
+}
+
+impl Tls {
+    /// Reads the certificates, keys and authorities that the flags name.
+    pub(super) fn load(config: &Config) -> anyhow::Result<Self> {
+        let acceptor = |endpoint, addresses: &[Address], settings| {
+            let is_asked_for = addresses.iter().any(Address::is_encrypted);
+            is_asked_for.then(|| TlsAcceptor::new(endpoint, settings).map(Arc::new)).transpose()
+        };
+        let suites = config.peer_tls.cipher_suites.join(",");
+
+        if !config.peer_tls.is_empty() {
+            let info = config.peer_tls.to_string();
+            tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with peer TLS");
+        }
+        let peers = acceptor(Endpoint::Peer, &config.listen_peer_urls, &config.peer_tls).context("peer TLS")?;
+        let dialer = Arc::new(TlsDialer::new(&config.peer_tls, Protocol::Http1).context("peer TLS")?);
+
+        if !config.client_tls.is_empty() {
+            let info = config.client_tls.to_string();
+            tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with client TLS");
+        }
+        let for_clients = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
+        let clients = acceptor(Endpoint::Client, &for_clients, &config.client_tls).context("client TLS")?;
+        let metrics = acceptor(Endpoint::Metrics, &config.operability.listen_metrics_urls, &config.client_tls)
+            .context("client TLS")?;
+
+        Ok(Self { clients, metrics, peers, dialer })
+    }
+
+    /// Returns the acceptors whose certificates the metrics describe, each with its label.
+    pub(super) fn certificates(&self) -> Vec<(&'static str, Arc<TlsAcceptor>)> {
+        let acceptors = [("client", &self.clients), ("peer", &self.peers)];
+        acceptors.into_iter().filter_map(|(label, acceptor)| Some((label, acceptor.clone()?))).collect()
+    }
+}
+
+/// Sockets that are bound to the member's addresses, and do not listen yet.
+pub(super) struct Claims {
+    clients: Vec<Claim>,
+    http: Vec<Claim>,
+    peers: Vec<Claim>,
+    metrics: Vec<Claim>,
+}
+
+impl Claims {
+    /// Binds all addresses, and fails if one is in use.
+    pub(super) fn new(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
+        // Sockets that do not listen may share an address. So only listening on all of them, for a moment, shows a conflict.
+        let Self { clients, http, peers, metrics } = Self::each(config, tls)?;
+        [clients, http, peers, metrics].iter().flatten().try_for_each(Claim::try_out)?;
+
+        Self::each(config, tls)
+    }
+
+    /// Opens the ports on which a member without data answers while it waits for its place.
+    pub(super) fn while_waiting(config: &Config, tls: &Tls) -> anyhow::Result<auto::Ports> {
+        let Self { peers, metrics, .. } = Self::each(config, tls)?;
+        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)? })
+    }
+
+    pub(super) fn listen(self) -> anyhow::Result<Listeners> {
+        Ok(Listeners {
+            clients: listen_all(self.clients)?,
+            http: listen_all(self.http)?,
+            peers: listen_all(self.peers)?,
+            metrics: listen_all(self.metrics)?,
+        })
+    }
+
+    fn each(config: &Config, tls: &Tls) -> anyhow::Result<Self> {
+        let reuse_port = if config.operability.socket_reuse_port { ReusePort::Yes } else { ReusePort::No };
+        let claim = |addresses: &[Address], acceptor: &Option<Arc<TlsAcceptor>>| {
+            claim_all(addresses, acceptor.as_ref(), reuse_port)
+        };
+        Ok(Self {
+            clients: claim(&config.listen_client_urls, &tls.clients)?,
+            http: claim(&config.listen_client_http_urls, &tls.clients)?,
+            peers: claim(&config.listen_peer_urls, &tls.peers)?,
+            metrics: claim(&config.operability.listen_metrics_urls, &tls.metrics)?,
+        })
+    }
+}
+
+/// Sockets that listen. Connections wait in their backlogs until they are served.
+pub(super) struct Listeners {
+    clients: Vec<Listener>,
+    http: Vec<Listener>,
+    peers: Vec<Listener>,
+    metrics: Vec<Listener>,
+}
+
+/// The connections of clients.
+pub(super) struct Clients {
+    /// Each connection holds one permit.
+    permits: Arc<Semaphore>,
+    connections_max: u32,
+    /// The addresses that clients connect to.
+    pub(super) served: Vec<Served>,
+}
+
+impl Listeners {
+    /// Serves peers and metrics at once, and clients as soon as `readiness` is true.
+    pub(super) fn serve(
+        self,
+        config: &Config,
+        member: &RunningMember,
+        surface: &Arc<ClientSurface>,
+        readiness: &watch::Receiver<bool>,
+        stopped: &watch::Receiver<bool>,
+    ) -> Clients {
+        let services = peer::Services {
+            promotion: promotion(surface.gate.clone(), surface.loads.unattributed(), stopped.clone()),
+            admission: auto::admission(config, member.handle().clone(), member.peers().clone()),
+        };
+        for listener in self.peers {
+            tracing::info!(address = listener.address.to_string(), "serving peer traffic");
+            member.peers().spawn_listener(listener, services.clone());
+        }
+
+        for listener in self.metrics {
+            tracing::info!(address = listener.url(), "serving metrics");
+            tokio::spawn(watching::serve(listener, surface.clone(), stopped.clone()));
+        }
+
+        let connections_max = client_connections_max(config.connections_max, store_files_max(config.quota_bytes));
+        let permits = Arc::new(Semaphore::new(connections_max as usize));
+        let split = if self.http.is_empty() { Traffic::All } else { Traffic::Grpc };
+        let of_grpc = self.clients.into_iter().map(|listener| (listener, split));
+        let of_http = self.http.into_iter().map(|listener| (listener, Traffic::Http));
+
+        let mut served = Vec::new();
+        for (listener, traffic) in of_grpc.chain(of_http) {
+            served.push(Served::new(&listener, traffic));
+            let accepting = accept_clients(listener, traffic, surface.clone(), permits.clone(), stopped.clone());
+            let mut readiness = readiness.clone();
+            tokio::spawn(async move {
+                if readiness.wait_for(|is_ready| *is_ready).await.is_ok() {
+                    accepting.await;
+                }
+            });
+        }
+
+        tracing::info!("now serving peer/client/metrics");
+        Clients { permits, connections_max, served }
+    }
+}
+
+impl Clients {
+    /// Waits a short time for all connections to end. Those that do not end by themselves end with the process.
+    pub(super) async fn closed(&self) {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.permits.acquire_many(self.connections_max)).await;
+    }
+}
+
+/// Returns how many files the store may have open. That is three segments for each one that its quota fills, because some are being
+/// rewritten and others are mostly dead.
+fn store_files_max(quota_bytes: u64) -> u64 {
+    (quota_bytes / u64::from(REVISION_SEGMENT_BYTES)).saturating_mul(3)
+}

@@ -1,0 +1,7 @@
+//! Logs, metrics and spans: the means by which operators watch a process.
+//!
+//! This crate records and formats them. The member and the server decide what is recorded.
+
+pub mod logging;
+pub mod metrics;
+pub mod spans;
