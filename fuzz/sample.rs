@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseGr
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
 use quorate_store::error::DiskError;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use prost::Message;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupOrder, BackupPiece, BackupRecord, Checkpoint};
 use quorate_store::error::DiskError;
-use quorate_store::export::Moment;
-use quorate_store::revision::Revision;
+use quorate_store::kv::revision::Revision;
+use quorate_store::storage::export::Moment;
 use thiserror::Error;
 
 /// About so many bytes go into a piece before it is compressed.

@@ -7,7 +7,7 @@ use crate::depot::{Depot, DepotError, Listed};
 use crate::manifest;
 use crate::names::{self, BaseName, LogName, Name, run_of};
 use quorate_proto::quoratepb::BackupManifest;
-use quorate_store::times::after;
+use quorate_store::meta::times::after;
 use std::collections::BTreeMap;
 
 /// The objects of one order.

@@ -2,7 +2,7 @@
 
 use crate::choice::time;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport};
-use quorate_store::backup::BackupView;
+use quorate_store::meta::backup::BackupView;
 
 /// The storage must have been checked within this time, s. Members repeat their reports within it, too.
 const CHECKED_S_MAX: i64 = 75;

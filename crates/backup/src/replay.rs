@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeR
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};
 use quorate_store::error::DiskError;
+use quorate_store::meta::times::{after, newest_at};
 use quorate_store::store::Store;
-use quorate_store::times::{after, newest_at};
 use std::collections::VecDeque;
 
 /// Release 0.2.0 could take a digest behind every so many commands of an entry.

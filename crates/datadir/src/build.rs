@@ -16,10 +16,10 @@ use quorate_node::wal::{Identity, Wal};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::AuthError;
-use quorate_store::disk::Disk;
 use quorate_store::error::Error;
-use quorate_store::members::Membership;
-use quorate_store::seed::{StoreSeed, amend};
+use quorate_store::meta::members::Membership;
+use quorate_store::storage::disk::Disk;
+use quorate_store::store::seed::{StoreSeed, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -276,7 +276,7 @@ fn begin_log(
 mod tests {
     use super::*;
     use quorate_proto::mvccpb::KeyValue;
-    use quorate_store::revision::Revision;
+    use quorate_store::kv::revision::Revision;
     use std::path::PathBuf;
 
     fn scene(name: &str) -> (PathBuf, NewCluster) {

@@ -7,9 +7,9 @@ use crate::layout::{Folders, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use quorate_node::wal::Wal;
-use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
-use quorate_store::home::verify;
+use quorate_store::storage::disk::Disk;
+use quorate_store::storage::persist::verify;
 use std::sync::Arc;
 
 /// Something that is wrong.

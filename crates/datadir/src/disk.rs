@@ -9,7 +9,7 @@
 #[cfg(target_os = "linux")]
 mod page_cache;
 
-use quorate_store::disk::{Disk, DiskFile};
+use quorate_store::storage::disk::{Disk, DiskFile};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
-use quorate_store::revision::Revision;
-use quorate_store::seed::StoreSeed;
+use quorate_store::kv::revision::Revision;
+use quorate_store::store::seed::StoreSeed;
 use std::path::Path;
 
 /// The source of a folder's data. The methods are called in this order, and may wait.

@@ -7,7 +7,7 @@
 use crate::fingerprint::hash_of;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::revision::Revision;
+use quorate_store::kv::revision::Revision;
 use std::collections::HashMap;
 
 /// Takes records in revision order. It needs about 16 bytes for each key and for each change of a key.

@@ -5,7 +5,7 @@ use crate::lock::LOCK;
 use anyhow::{Context, bail};
 use quorate_go_compat::io_text::reason;
 use quorate_node::wal::WalConfig;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 //! who open see the files as they are. Creating a file is refused, so nothing can be built on it.
 
 use crate::disk::{Durability, RealDisk, read_at};
-use quorate_store::disk::{Disk, DiskFile};
+use quorate_store::storage::disk::{Disk, DiskFile};
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;

@@ -13,7 +13,7 @@ use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
 use quorate_etcd_files::import::{Taken, seed_records};
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::disk::DiskFile;
+use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
 use sha2::{Digest, Sha256};
 use std::path::Path;

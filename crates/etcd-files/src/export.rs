@@ -9,9 +9,9 @@ use crate::schema::{self, BUCKETS};
 use crate::v2::bucket::is_used;
 use bytes::Bytes;
 use quorate_store::error::DiskError;
-use quorate_store::export::Moment;
-use quorate_store::revision::Revision;
-use quorate_store::revlog::{Record, Records};
+use quorate_store::kv::revision::Revision;
+use quorate_store::storage::export::Moment;
+use quorate_store::storage::revlog::{Record, Records};
 use sha2::{Digest, Sha256};
 
 /// Length of the checksum behind the file, bytes.

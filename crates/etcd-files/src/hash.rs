@@ -9,7 +9,7 @@ use crate::import::each_record;
 use crate::schema;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::revision::Revision;
+use quorate_store::kv::revision::Revision;
 use std::collections::HashMap;
 
 /// HashKV's answer.

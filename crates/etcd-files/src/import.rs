@@ -6,8 +6,8 @@ use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};
 use crate::schema;
 use quorate_store::error::DiskError;
-use quorate_store::revision::Revision;
-use quorate_store::seed::StoreSeed;
+use quorate_store::kv::revision::Revision;
+use quorate_store::store::seed::StoreSeed;
 
 /// Records between two reports of progress.
 const PROGRESS_RECORDS: u64 = 10_000;

@@ -5,7 +5,7 @@
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::ConfState;
-use quorate_store::revision::Revision;
+use quorate_store::kv::revision::Revision;
 use serde::{Deserialize, Serialize};
 
 /// Alarms.

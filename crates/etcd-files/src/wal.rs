@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
-use quorate_store::disk::{DiskFile, read_exact_at};
+use quorate_store::storage::disk::{DiskFile, read_exact_at};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
@@ -350,7 +350,7 @@ mod tests {
     use super::*;
     use crate::messages::{LeaseCheckpoint, LeaseCheckpoints, RequestHeader};
     use quorate_proto::etcdserverpb::{AuthUserAddRequest, PutRequest};
-    use quorate_store::disk::Disk;
+    use quorate_store::storage::disk::Disk;
     use quorate_testing::{MemoryDisk, SeededRandom};
 
     /// Writes a log as etcd does.

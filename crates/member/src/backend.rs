@@ -21,11 +21,11 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::AlarmRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
+use quorate_store::apply::outcome::Reply;
 use quorate_store::auth::cluster_caller;
-use quorate_store::export::Moment;
-use quorate_store::feature_level::FeatureLevel;
-use quorate_store::outcome::Reply;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
+use quorate_store::storage::export::Moment;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{self, FollowedCommand};
 use rand::RngExt;
@@ -97,7 +97,7 @@ pub struct Limits {
     /// Minimum TTL of a lease, in seconds: 1.5 election timeouts, rounded up.
     pub lease_ttl_s_min: i64,
     /// The effective quota, derived from `--quota-backend-bytes`.
-    pub quota: quorate_store::quota::Quota,
+    pub quota: quorate_store::meta::quota::Quota,
     /// `--quorate-sticky-nospace`: the NOSPACE alarm stays until an operator disarms it.
     pub sticky_nospace: bool,
     /// `--watch-progress-notify-interval`.

@@ -5,7 +5,7 @@ use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY
 use quorate_net::grpc::status::{Code, Status};
 use quorate_node::api::{NodeStatus, Refusal};
 use quorate_store::error::Error as StoreError;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;

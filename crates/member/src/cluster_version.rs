@@ -1,7 +1,7 @@
 //! The version that the cluster speaks: who names it first, and how it follows the members' and a downgrade.
 //!
 //! Owns the leader's look at the members' versions and its word about the cluster's. What a downgrade may be is decided in
-//! the log ([`quorate_store::downgrade`]). Invariant: the version never changes while a member's own is unknown.
+//! the log ([`quorate_store::meta::downgrade`]). Invariant: the version never changes while a member's own is unknown.
 
 use crate::backend::Backend;
 use crate::peer::{Fetched, Transport, fetch};
@@ -10,7 +10,7 @@ use quorate_net::version::{self, major_minor};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{ClusterVersionSet, DowngradeSet};
-use quorate_store::downgrade::{MinorVersion, next_version};
+use quorate_store::meta::downgrade::{MinorVersion, next_version};
 use std::time::Duration;
 use tokio::time::sleep;
 

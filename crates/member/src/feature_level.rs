@@ -1,7 +1,7 @@
 //! Raises the cluster's feature level when every member has published it, and explains why a level is not reached.
 //!
 //! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new one.
-//! The levels themselves are [`quorate_store::feature_level`]'s.
+//! The levels themselves are [`quorate_store::meta::feature_level`]'s.
 
 use crate::backend::Backend;
 use crate::board::CallError;
@@ -9,7 +9,7 @@ use crate::peer::Transport;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::FeatureLevelSet;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 

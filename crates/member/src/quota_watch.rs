@@ -1,6 +1,6 @@
 //! The quota over time: warns before the store is full, and takes the NOSPACE alarm back once there is room again.
 //!
-//! Owns when to look. The stages are [`quorate_store::quota`]'s; raising is `request/space`'s, where the growing write comes
+//! Owns when to look. The stages are [`quorate_store::meta::quota`]'s; raising is `request/space`'s, where the growing write comes
 //! by. Invariant: only alarms that the quota raised are taken back; what somebody raised by hand stays until somebody
 //! disarms it. Of a member that is gone the leader takes it back, by its own store: nobody else could.
 
@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
-use quorate_store::quota::SHORTAGE;
+use quorate_store::meta::quota::SHORTAGE;
 use std::time::Duration;
 
 /// How often the store's size is looked at.

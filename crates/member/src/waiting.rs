@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quorate_net::client_threads::{PerThread, own_number};
 use quorate_net::shares::{Need, Shares};
 use quorate_node::api::Refusal;
-use quorate_store::outcome::Reply;
+use quorate_store::apply::outcome::Reply;
 use quorate_telemetry::spans::FollowedCommands;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

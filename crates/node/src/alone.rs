@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::{Command, LogEntry, MemberChange};
-use quorate_store::members::decode_change;
+use quorate_store::meta::members::decode_change;
 use quorate_store::store::Position;
 use std::collections::BTreeSet;
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use crate::api::SnapshotPoint;
     use quorate_proto::quoratepb::ConfState;
-    use quorate_store::members::Membership;
+    use quorate_store::meta::members::Membership;
 
     const MEMBERS: [u64; 3] = [1, 2, 3];
 

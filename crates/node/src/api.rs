@@ -9,10 +9,10 @@ use quorate_proto::quoratepb::{
     Command, ConfState, LeaseRecord, LeaseReply, LeaseRequest, LogEntry, PeerMessage, RaftMessage, RecordName,
     RecordsReply, RecordsRequest, SnapshotMeta,
 };
+use quorate_store::apply::outcome::LeaseChange;
 use quorate_store::error::Error;
-use quorate_store::feature_level::FeatureLevel;
-use quorate_store::members::Membership;
-use quorate_store::outcome::LeaseChange;
+use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::members::Membership;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]

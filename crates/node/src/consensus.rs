@@ -29,7 +29,7 @@ use log::MemoryLog;
 pub(crate) use membership::Joint;
 use prost::Message as _;
 use quorate_proto::quoratepb::{ConfState, LogEntry, RaftMessage};
-use quorate_store::members::Membership;
+use quorate_store::meta::members::Membership;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, ReadOnlyOption, SnapshotStatus, StateRole};
 use rand::SeedableRng;

@@ -11,8 +11,8 @@ use quorate_member::peer::{
 };
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
-use quorate_store::downgrade::MinorVersion;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::downgrade::MinorVersion;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::store::EMPTY_SEED;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{Command, command::Operation};
 use quorate_store::error::Error;
-use quorate_store::range::KeyRange;
+use quorate_store::kv::range::KeyRange;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a command answers, without headers.

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
     RequestOp, TxnRequest, compare, range_request, request_op,
 };
 use quorate_proto::quoratepb::{LeaseRenew, command::Operation};
-use quorate_store::range::KeyRange;
+use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::WatchSpec;
 
 /// Leases in use: few, so that ids are granted again.

@@ -38,7 +38,7 @@ use crate::scenario::{FAULTS, Fault, Scenario};
 use crate::trace::Trace;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::Member;
-use quorate_store::quota::Quota;
+use quorate_store::meta::quota::Quota;
 use quorate_testing::MemoryDisk;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

@@ -5,11 +5,11 @@
 use quorate_proto::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::SegmentRef;
-use quorate_store::disk::Disk;
-use quorate_store::key_index::{KeyIndex, Spent, Version};
-use quorate_store::range::KeyRange;
-use quorate_store::revision::Revision;
-use quorate_store::revlog::{LoadedEntry, Location, RevLog, RevLogConfig};
+use quorate_store::kv::range::KeyRange;
+use quorate_store::kv::revision::Revision;
+use quorate_store::storage::disk::Disk;
+use quorate_store::storage::key_index::{KeyIndex, Spent, Version};
+use quorate_store::storage::revlog::{LoadedEntry, Location, RevLog, RevLogConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::hint::black_box;
 use std::sync::Arc;

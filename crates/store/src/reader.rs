@@ -6,23 +6,23 @@
 mod txns;
 pub mod upkeep;
 
-pub use crate::ranges::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
+pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
 pub use txns::{Turn, TxnReading};
 
+use crate::apply::cost::{self, Cost};
 use crate::auth::{Act, AuthError, AuthView};
-use crate::backup::{BackupView, Boundary};
-use crate::compaction_hashes::HashKv;
-use crate::cost::{self, Cost};
-use crate::downgrade;
 use crate::error::Error;
-use crate::feature_level::FeatureLevel;
-use crate::hash;
-use crate::lease::Leases;
-use crate::range::KeyRange;
-use crate::ranges;
-use crate::scrub::Scrub;
-use crate::state::Core;
-use crate::times::Unknown;
+use crate::kv::range::KeyRange;
+use crate::meta::backup::{BackupView, Boundary};
+use crate::meta::downgrade;
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::lease::Leases;
+use crate::meta::times::Unknown;
+use crate::mvcc::compaction_hashes::HashKv;
+use crate::mvcc::hash;
+use crate::mvcc::scan;
+use crate::mvcc::scrub::Scrub;
+use crate::mvcc::state::Core;
 use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
 use crate::watch::WatchHub;
 use bytes::Bytes;
@@ -162,7 +162,7 @@ impl StoreReader {
     /// Runs a validated range request if it is short. Returns a long range unfinished, so that the caller can run it on
     /// another thread.
     pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
-        ranges::begin(&self.core, request, None)
+        scan::begin(&self.core, request, None)
     }
 
     /// Estimates the cost of a write on the applied state. Returns `None` if its work exceeds `work_max`.
@@ -202,7 +202,7 @@ impl StoreReader {
     }
 
     /// Returns the table of members, including replacements that are in progress.
-    pub fn membership(&self) -> crate::members::Membership {
+    pub fn membership(&self) -> crate::meta::members::Membership {
         self.core.state.read().members.clone()
     }
 

@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
-use quorate_store::answer::{AnswerFields, TxnAnswer};
+use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::apply::reply::{AnswerFields, TxnAnswer};
 use quorate_store::error::Error;
-use quorate_store::outcome::ReplyBody;
 use quorate_store::reader::Turn;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::sync::Arc;

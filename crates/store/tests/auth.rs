@@ -18,7 +18,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, CommandBatch};
 use quorate_store::auth::{Act, AuthError};
 use quorate_store::error::Error;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,10 +10,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
-use quorate_store::cost::{Cost, WORK_MAX, allowance, needs_allowance};
+use quorate_store::apply::cost::{Cost, WORK_MAX, allowance, needs_allowance};
 use quorate_store::error::Error;
-use quorate_store::ranges::Ranged;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::mvcc::scan::Ranged;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;

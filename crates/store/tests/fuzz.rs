@@ -22,8 +22,8 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, ConfState, LeaseExpire, LeaseRenew, MemberChange};
 use quorate_store::error::{DiskError, Error};
-use quorate_store::home::{Known, offer};
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::persist::{Known, offer};
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Position, Store, StoreConfig};
 use quorate_testing::{HostileContents, MemoryDisk};
 use std::path::PathBuf;

@@ -14,13 +14,13 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, Command, CommandBatch};
+use quorate_store::apply::outcome::{Reply, ReplyBody};
 use quorate_store::error::Error;
-use quorate_store::outcome::{Reply, ReplyBody};
-use quorate_store::range::KeyRange;
+use quorate_store::kv::range::KeyRange;
+use quorate_store::kv::revision::Revision;
 use quorate_store::reader::Turn;
-use quorate_store::revision::Revision;
-use quorate_store::revlog::RevLogConfig;
-use quorate_store::seed::StoreSeed;
+use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
@@ -490,7 +490,7 @@ fn framed(kv: &KeyValue) -> u64 {
 }
 
 fn range_end(range: &KeyRange) -> Bytes {
-    use quorate_store::range::RangeEnd;
+    use quorate_store::kv::range::RangeEnd;
     match &range.end {
         RangeEnd::Single => Bytes::new(),
         RangeEnd::Open => Bytes::from_static(b"\0"),

@@ -11,11 +11,11 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, RecordsReply, RecordsRequest};
 use quorate_store::error::DiskError;
-use quorate_store::home::{Known, offer};
-use quorate_store::range::{KeyRange, RangeEnd};
-use quorate_store::record_repair::{Examined, Repaired};
-use quorate_store::revlog::RevLogConfig;
-use quorate_store::scrub::Scrubbed;
+use quorate_store::kv::range::{KeyRange, RangeEnd};
+use quorate_store::mvcc::scrub::Scrubbed;
+use quorate_store::storage::persist::{Known, offer};
+use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::record_repair::{Examined, Repaired};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};

@@ -7,9 +7,9 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequ
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, Command, CommandBatch};
-use quorate_store::revision::Revision;
-use quorate_store::revlog::RevLogConfig;
-use quorate_store::seed::StoreSeed;
+use quorate_store::kv::revision::Revision;
+use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;

@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequ
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
-use quorate_store::range::{KeyRange, RangeEnd};
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::kv::range::{KeyRange, RangeEnd};
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchRefused, WatchSpec, WatchStream};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};

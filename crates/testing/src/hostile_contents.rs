@@ -11,9 +11,9 @@ use prost::Message;
 use quorate_disk::Disk;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::revision::Revision;
-use quorate_store::revlog::{Record, RevLogConfig};
-use quorate_store::seed::StoreSeed;
+use quorate_store::kv::revision::Revision;
+use quorate_store::storage::revlog::{Record, RevLogConfig};
+use quorate_store::store::seed::StoreSeed;
 use std::sync::{Arc, OnceLock};
 
 /// The longest piece, bytes.

@@ -6,7 +6,7 @@ use crate::piece::put_message;
 use bytes::Bytes;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupMark, BackupPiece};
-use quorate_store::backup::Boundary;
+use quorate_store::meta::backup::Boundary;
 
 /// Entries of one object, about, bytes. A slow connection gets smaller ones.
 const PIECE_BYTES_MAX: usize = 8 << 20;

@@ -20,8 +20,8 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
     BackupMark, BackupOrder, Command, CommandBatch, ConfState, FeatureLevelSet, LogEntry, TimeMark, V2Change,
 };
-use quorate_store::disk::Disk;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::disk::Disk;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use rand::SeedableRng;

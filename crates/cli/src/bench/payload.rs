@@ -4,7 +4,7 @@
 //! the options, the seed and `n`, whatever client makes the call and when.
 
 use bytes::Bytes;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 /// Values are slices of this many random bytes, from a place that differs from call to call: each put costs no copy,
 /// and no server gains by recognising a value.

@@ -118,7 +118,7 @@ fn is_agreed(folders: &Folders) -> Result<bool, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_store::salvage::Losses;
+    use quorate_store::store::salvage::Losses;
 
     #[test]
     fn losses_are_named_before_anything_is_made() {

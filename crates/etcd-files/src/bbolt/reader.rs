@@ -7,7 +7,7 @@
 use super::items::{FileError, Item, Page, PageKind, corrupt};
 use super::page::{BUCKET_BYTES, FLAG_LEAF, HEAD_BYTES, Head, META_BYTES, Meta, NO_FREELIST};
 use super::usage::Usage;
-use quorate_store::disk::DiskFile;
+use quorate_store::storage::disk::DiskFile;
 use std::sync::Arc;
 
 /// A page, what overflows included, at most; a longer value is refused, bytes.

@@ -3,7 +3,7 @@
 use super::{BucketPairs, FileError, Layout, Measure, PAGE_BYTES, Reader, Writer};
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_store::disk::Disk;
+use quorate_store::storage::disk::Disk;
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -26,7 +26,7 @@ use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
 use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

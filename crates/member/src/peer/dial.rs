@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer, handshake_text};
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
 use std::sync::Arc;

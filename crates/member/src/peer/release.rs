@@ -2,7 +2,7 @@
 
 use super::lane::Receipts;
 use super::{LEVEL_HEADER, VERSION_HEADER};
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Characters of a version that are kept at the most.
 const VERSION_CHARS_MAX: usize = 32;

@@ -15,7 +15,7 @@ use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_store::error::DiskError;
-use quorate_store::home::{Arrived, Known, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource, offer};
+use quorate_store::storage::persist::{Arrived, Known, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource, offer};
 use quorate_store::store::BuiltSnapshot;
 use quorate_telemetry::metrics::Metrics;
 use std::io;

@@ -20,7 +20,7 @@ use quorate_proto::quoratepb::{
     Command, ConfState, Forward, ForwardRejected, PeerMessage, PeerProbe, RaftMessage, peer_message,
 };
 use quorate_store::error::Error;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
 use quorate_testing::MemoryDisk;

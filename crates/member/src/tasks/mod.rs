@@ -6,8 +6,8 @@ pub(crate) mod snapshots;
 
 use quorate_node::apply::Task;
 use quorate_store::error::DiskError;
-use quorate_store::export::Moment;
-use quorate_store::home::SnapshotSink;
+use quorate_store::storage::export::Moment;
+use quorate_store::storage::persist::SnapshotSink;
 use tokio::sync::oneshot;
 
 /// A task for the apply thread, which owns the store.

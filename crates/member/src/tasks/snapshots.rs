@@ -2,7 +2,7 @@
 //! snapshot that waits to be installed.
 
 use parking_lot::Mutex;
-use quorate_store::home::Received;
+use quorate_store::storage::persist::Received;
 use quorate_store::store::BuiltSnapshot;
 use std::sync::Arc;
 

@@ -5,8 +5,8 @@
 
 use crate::tasks::queue::{Receiver, Sender, bounded};
 use crate::tasks::{ApplyTask, StoreWork};
-use quorate_store::checkpoint::CheckpointWriting;
 use quorate_store::error::DiskError;
+use quorate_store::store::checkpoint::CheckpointWriting;
 use quorate_telemetry::metrics::Metrics;
 use std::io;
 use std::sync::Arc;

@@ -2,7 +2,7 @@
 
 use super::*;
 use quorate_net::shares::NO_CONNECTION;
-use quorate_store::outcome::ReplyBody;
+use quorate_store::apply::outcome::ReplyBody;
 
 /// Registers an ordinary command from connection 1.
 fn enter(

@@ -6,7 +6,7 @@ use prost::Message;
 use quorate_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, ConfState};
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;

@@ -16,7 +16,7 @@ use prost::Message as _;
 use quorate_proto::quoratepb::ConfState;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_store::error::Error;
-use quorate_store::members::{Membership, decode_change};
+use quorate_store::meta::members::{Membership, decode_change};
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 

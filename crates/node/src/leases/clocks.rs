@@ -6,7 +6,7 @@
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
-use quorate_store::outcome::LeaseChange;
+use quorate_store::apply::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Extra time before a lease expires, ms. Times are rounded down to whole milliseconds at the renewal and in each copy
@@ -18,7 +18,7 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// See [`quorate_store::lease::Lease::renewals`].
+    /// See [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the lease's newest change in the leader's [`Order`].
     sequence: u64,

@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::{
     DeadlinesReply, DeadlinesRequest, LeaseRecord, LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests, LeaseUpdate,
     LeaseUpdateAck,
 };
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 /// A member's in-memory state of lease deadlines.
 pub(super) struct Leases {

@@ -2,7 +2,7 @@
 //!
 //! The leader proposes one change at a time, and checks that a learner has caught up before it is promoted. The current
 //! leader also ends a joint configuration, even if an earlier leader began it. The rules that all members check when a
-//! change is committed are in [`quorate_store::members`].
+//! change is committed are in [`quorate_store::meta::members`].
 //!
 //! A leader never proposes the entry that takes away its own vote. It hands over first, and its successor proposes the
 //! entry.
@@ -19,7 +19,7 @@ use quorate_proto::quoratepb::forward_refused::Reason;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{ForwardRefused, MemberChange};
-use quorate_store::members::decode_change;
+use quorate_store::meta::members::decode_change;
 
 /// The values of Raft's `ConfChangeType`.
 const MAKE_VOTER: u32 = 0;

@@ -1,6 +1,6 @@
 //! Fetches copies of broken records from other members.
 //!
-//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::record_repair` knows
+//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair` knows
 //! which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
 //! The member never gives up while it knows no leader. It may be partitioned from the others, or it may be the only

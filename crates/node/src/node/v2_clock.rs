@@ -8,7 +8,7 @@
 use super::Node;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
 /// Maximum difference between the v2 clock and the wall clock before the leader shifts the v2 clock, ns.

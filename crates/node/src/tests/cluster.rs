@@ -13,9 +13,9 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
     Command, CommandBatch, ConfState, LeaseRecord, LeaseRenew, LogEntry, MemberChange, PeerMessage, RaftMessage,
 };
-use quorate_store::feature_level::FeatureLevel;
-use quorate_store::members::{Membership, decode_change};
-use quorate_store::outcome::LeaseChange;
+use quorate_store::apply::outcome::LeaseChange;
+use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::members::{Membership, decode_change};
 use quorate_store::store::Position;
 use std::collections::{BTreeMap, VecDeque};
 

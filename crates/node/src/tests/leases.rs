@@ -6,7 +6,7 @@ use super::standstill::{Part, settle_without, ticks_without};
 use crate::api::{Input, Refusal};
 use quorate_proto::quoratepb::LeaseRequest;
 use quorate_proto::quoratepb::member_change::Action;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Number of leases. In tests, they do not fit into one message, so every transfer of deadlines takes several pages.
 const LEASES: i64 = 11;

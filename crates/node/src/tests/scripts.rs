@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::{
     Command, CommandBatch, LeaseDeadline, LeaseRequest, LogEntry, PeerMessage, RaftMessage, RecordName, RecordsReply,
     RecordsRequest,
 };
-use quorate_store::members::decode_change;
+use quorate_store::meta::members::decode_change;
 use std::fmt::Write as _;
 use std::path::Path;
 

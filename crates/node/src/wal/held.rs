@@ -4,8 +4,8 @@
 //! the held segments exceed their size limit, the oldest are deleted first.
 
 use super::Sealed;
-use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
+use quorate_store::storage::disk::Disk;
 use std::collections::VecDeque;
 use std::io;
 

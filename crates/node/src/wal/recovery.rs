@@ -15,8 +15,8 @@ use super::{Active, EntryId, Identity, Recovered, Sealed, Spare, segment_path, s
 use crate::api::SnapshotPoint;
 use bytes::Bytes;
 use quorate_proto::quoratepb::LogEntry;
-use quorate_store::disk::{Disk, DiskFile, read_exact_at};
 use quorate_store::error::DiskError;
+use quorate_store::storage::disk::{Disk, DiskFile, read_exact_at};
 use std::io;
 use std::sync::Arc;
 

@@ -17,7 +17,7 @@ use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, Pro
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
-use quorate_store::lease::LEASE_TTL_S_MAX;
+use quorate_store::meta::lease::LEASE_TTL_S_MAX;
 
 /// Maximum length of a user or role name, in bytes. This is the key size limit of etcd's database; a longer name
 /// crashes an etcd member.

@@ -25,8 +25,8 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
+use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::error::Error;
-use quorate_store::outcome::ReplyBody;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -1,6 +1,6 @@
 //! `Maintenance.Downgrade`.
 //!
-//! Owns the order of the questions. Whether a target is allowed is decided by [`quorate_store::downgrade`], before the
+//! Owns the order of the questions. Whether a target is allowed is decided by [`quorate_store::meta::downgrade`], before the
 //! command is proposed and again when it is applied.
 
 use crate::request::Authorized;
@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 use quorate_proto::quoratepb::DowngradeSet;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::downgrade::MinorVersion;
 use quorate_store::error::Error;
+use quorate_store::meta::downgrade::MinorVersion;
 
 pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> Result<Bytes, Status> {
     let reader = call.reader();

@@ -15,7 +15,7 @@ use quorate_proto::v3electionpb::{
     ResignRequest, ResignResponse,
 };
 use quorate_store::auth::Act;
-use quorate_store::queue::{Access, Observer, Place, Queue, made_at, put, revision};
+use quorate_store::kv::lock_queue::{Access, Observer, Place, Queue, made_at, put, revision};
 
 fn failed(text: &'static str) -> Status {
     Status::new(Code::Unknown, text)

@@ -14,12 +14,12 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::answer::TxnAnswer;
+use quorate_store::apply::cost::needs_allowance;
+use quorate_store::apply::outcome::{Reply as Applied, ReplyBody};
+use quorate_store::apply::reply::TxnAnswer;
 use quorate_store::auth::Act;
-use quorate_store::cost::needs_allowance;
 use quorate_store::error::Error;
-use quorate_store::outcome::{Reply as Applied, ReplyBody};
-use quorate_store::ranges::{HELD_BYTES_MAX, SHORT_WORK_MAX};
+use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
 use std::time::Instant;
 

@@ -23,10 +23,10 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
-use quorate_store::feature_level::FeatureLevel;
-use quorate_store::outcome::ReplyBody;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
-use quorate_store::outcome::ReplyBody;
-use quorate_store::queue::{Place, Queue, found, range, revision};
+use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::kv::lock_queue::{Place, Queue, found, range, revision};
 
 pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Bytes, Status> {
     let lease = session(call, request.lease).await?;

@@ -17,11 +17,11 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
-use quorate_store::compaction_hashes::HashKv;
-use quorate_store::outcome::ReplyBody;
-use quorate_store::quota::SHORTAGE;
+use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::meta::quota::SHORTAGE;
+use quorate_store::meta::times::Unknown;
+use quorate_store::mvcc::compaction_hashes::HashKv;
 use quorate_store::reader::upkeep::shown;
-use quorate_store::times::Unknown;
 use quorate_telemetry::metrics::Histogram;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;

@@ -1,6 +1,6 @@
 //! How the lock and election services reach the store of their own member.
 //!
-//! [`quorate_store::queue`] decides whose turn it is. Owns what a member adds: a session for callers that brought none, and giving up
+//! [`quorate_store::kv::lock_queue`] decides whose turn it is. Owns what a member adds: a session for callers that brought none, and giving up
 //! the place of a call that ended before its turn came.
 
 use crate::api::checks::check_size;
@@ -18,8 +18,8 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
-use quorate_store::queue::{Access, Changes, Place, Queue};
-use quorate_store::range::KeyRange;
+use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
+use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -150,7 +150,7 @@ impl<'a> CallPlace<'a> {
     pub(super) async fn wait(mut self, queue: &Queue) -> Result<Option<i64>, Status> {
         let own = self.place.await_turn(queue, &mut self.call.clone()).await?;
         self.is_kept = own.is_some();
-        Ok(own.map(|own| quorate_store::queue::revision(own.header.as_ref())))
+        Ok(own.map(|own| quorate_store::kv::lock_queue::revision(own.header.as_ref())))
     }
 }
 

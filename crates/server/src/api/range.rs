@@ -19,7 +19,7 @@ use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{Held, Opened};
 use quorate_net::turns;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_store::answer::AnswerFields;
+use quorate_store::apply::reply::AnswerFields;
 use quorate_store::error::Error;
 use quorate_store::reader::{RangeItems, RangeReply};
 

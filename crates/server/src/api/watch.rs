@@ -25,7 +25,7 @@ use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_proto::method::Method;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
-use quorate_store::range::KeyRange;
+use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, LargeEvents, StreamLimits, WatchRefused, WatchSpec, WatchStream};
 use quorate_telemetry::metrics::StreamFailure;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};

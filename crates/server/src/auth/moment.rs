@@ -1,7 +1,7 @@
 //! The time, on each clock that tokens use, as an argument.
 
 use quorate_member::Backend;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::Instant;
 
 /// One moment.

@@ -13,7 +13,7 @@ use crate::join::Beginning;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
-use quorate_store::members::share_url;
+use quorate_store::meta::members::share_url;
 
 /// The most members that are asked. Beyond that no cluster is founded.
 const OTHERS_MAX: usize = 64;

@@ -28,7 +28,7 @@ use quorate_net::thread::work_behind;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest};
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

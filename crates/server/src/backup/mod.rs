@@ -20,7 +20,7 @@ use quorate_member::peer::Transport;
 use quorate_net::beat;
 use quorate_net::thread::work_behind;
 use quorate_proto::quoratepb::BackupManifest;
-use quorate_store::backup::BackupView;
+use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

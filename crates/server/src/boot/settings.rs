@@ -6,7 +6,7 @@ use crate::request;
 use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
 use quorate_member::{Limits, MemberConfig};
-use quorate_store::quota::Quota;
+use quorate_store::meta::quota::Quota;
 use std::time::Duration;
 
 pub(super) fn of_member(config: &Config) -> MemberConfig {

@@ -4,7 +4,7 @@ use super::by_success;
 use crate::surface::ClientSurface;
 use quorate_net::version;
 use quorate_net::version::major_minor;
-use quorate_store::operation_counts::OperationCounts;
+use quorate_store::apply::operation_counts::OperationCounts;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 
 pub(super) fn node(out: &mut Exposition, surface: &ClientSurface) {

@@ -3,7 +3,7 @@
 use crate::api::maintenance::shown_size;
 use crate::surface::ClientSurface;
 use quorate_proto::etcdserverpb::AlarmType;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use ring::digest::{SHA256, digest};

@@ -42,7 +42,7 @@ use quorate_net::grpc::status::Status;
 use quorate_net::load::{Held, Opened};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
-use quorate_store::cost::WORK_MAX;
+use quorate_store::apply::cost::WORK_MAX;
 use quorate_store::error::Error;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::Tracer;

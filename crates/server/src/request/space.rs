@@ -1,7 +1,7 @@
 //! Enforces `--quota-backend-bytes`. A write reserves room below the quota until it is applied. A write that does not
 //! fit is refused and raises the alarm.
 //!
-//! [`quorate_store::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
+//! [`quorate_store::meta::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
 //! use the reserve above the quota.
 
 use quorate_member::Backend;
@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
-use quorate_store::quota::{Admission, Quota, SHORTAGE};
+use quorate_store::meta::quota::{Admission, Quota, SHORTAGE};
 use std::cell::LazyCell;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;

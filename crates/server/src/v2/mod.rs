@@ -32,7 +32,7 @@ use quorate_net::load::Opened;
 use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusal};
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_store::outcome::ReplyBody as Applied;
+use quorate_store::apply::outcome::ReplyBody as Applied;
 use quorate_store::v2::{Answer, clean, clean_url, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;

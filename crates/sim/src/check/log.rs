@@ -12,7 +12,7 @@ use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{CommandBatch, ConfState, LogEntry};
 use quorate_store::error::Error;
-use quorate_store::members::decode_change;
+use quorate_store::meta::members::decode_change;
 use std::collections::BTreeMap;
 
 const NAME: &str = "log";

@@ -142,7 +142,7 @@ mod tests {
     use crate::check::log::tests::{entry, put};
     use quorate_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
     use quorate_proto::quoratepb::command::Operation;
-    use quorate_store::range::KeyRange;
+    use quorate_store::kv::range::KeyRange;
 
     /// a at 2, b at 3, a and b together at 4, c at 5.
     fn log() -> CommittedLog {

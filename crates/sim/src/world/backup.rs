@@ -19,7 +19,7 @@ use quorate_node::api::Input;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupOrder, Command, TimeMark};
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::StoreConfig;
 use quorate_testing::MemoryDisk;
 use rand::SeedableRng;

@@ -10,7 +10,7 @@ use crate::random::Random;
 use crate::workload;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_testing::MemoryDisk;
 
 /// How often a client asks another member than before, thousandths.

@@ -11,7 +11,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb;
 use quorate_store::error::Error;
-use quorate_store::range::KeyRange;
+use quorate_store::kv::range::KeyRange;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use std::sync::Arc;
 

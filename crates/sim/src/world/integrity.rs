@@ -9,7 +9,7 @@ use quorate_node::apply::Task;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, V2Change};
-use quorate_store::scrub::Scrubbed;
+use quorate_store::mvcc::scrub::Scrubbed;
 
 /// Ticks between two rounds of digests.
 const ROUND_TICKS: u64 = 10;

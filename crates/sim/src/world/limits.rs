@@ -1,7 +1,7 @@
 //! What the server does about the quota and the cluster's version, in the simulator's turns.
 //!
-//! Plays the part of the server's tasks; what is decided is the real [`quorate_store::quota`] and
-//! [`quorate_store::downgrade`]. Owns the size of the quota, which seeds without an administrator do not have.
+//! Plays the part of the server's tasks; what is decided is the real [`quorate_store::meta::quota`] and
+//! [`quorate_store::meta::downgrade`]. Owns the size of the quota, which seeds without an administrator do not have.
 
 use super::{Event, World};
 use crate::history::{Outcome, Request};
@@ -13,8 +13,8 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{ClusterVersionSet, Command};
 use quorate_store::auth::cluster_caller;
-use quorate_store::downgrade::{MinorVersion, next_version};
-use quorate_store::quota::{Quota, stored_bytes};
+use quorate_store::meta::downgrade::{MinorVersion, next_version};
+use quorate_store::meta::quota::{Quota, stored_bytes};
 
 /// The version that every simulated member has.
 pub(super) const VERSION: &str = "3.7.0";

@@ -20,12 +20,12 @@ use quorate_node::wal::{Identity, Wal, WalConfig};
 use quorate_proto::etcdserverpb::{Member, RangeRequest};
 use quorate_proto::quoratepb::ConfState;
 use quorate_store::auth::AuthView;
-use quorate_store::checkpoint::CheckpointWriting;
-use quorate_store::disk::Disk;
 use quorate_store::error::DiskError;
-use quorate_store::home::Received;
 use quorate_store::reader::StoreReader;
-use quorate_store::revlog::RevLogConfig;
+use quorate_store::storage::disk::Disk;
+use quorate_store::storage::persist::Received;
+use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::checkpoint::CheckpointWriting;
 use quorate_store::store::{Bootstrap, BuiltSnapshot, Store, StoreConfig};
 use quorate_testing::{Loss, MemoryDisk};
 use std::collections::{BTreeMap, VecDeque};
@@ -68,7 +68,7 @@ pub(super) struct Process {
     pub(super) arrived: Option<Received>,
     /// A snapshot that is to become the store: another must not be received meanwhile.
     pub(super) installing: Option<Received>,
-    pub(super) incoming: Option<(u64, quorate_store::home::SnapshotSink)>,
+    pub(super) incoming: Option<(u64, quorate_store::storage::persist::SnapshotSink)>,
     pub(super) status: NodeStatus,
     pub(super) ticks: u64,
     /// Where the other members are reached, as far as this one knows.

@@ -9,7 +9,7 @@ use quorate_node::api::Input;
 use quorate_node::apply::Task;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RecordsRequest};
-use quorate_store::record_repair::Examined;
+use quorate_store::store::record_repair::Examined;
 
 /// The member whose files rot.
 const ROTTING: usize = 0;

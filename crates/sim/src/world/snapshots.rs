@@ -6,7 +6,7 @@ use crate::history::Violation;
 use quorate_node::api::Input;
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_store::error::DiskError;
-use quorate_store::home::{Known, SnapshotSource, offer};
+use quorate_store::storage::persist::{Known, SnapshotSource, offer};
 
 /// Pieces are cut again, to this many bytes, so that a break can come between any two.
 const PIECE_BYTES: usize = 1024;

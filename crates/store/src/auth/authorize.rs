@@ -6,11 +6,11 @@
 use super::act::Act;
 use super::user::User;
 use super::view::AuthView;
-use crate::auth_error::AuthError;
-use crate::key_union::KeyUnion;
-use crate::lease::Leases;
-use crate::queue::Queue;
-use crate::range::prefix_end;
+use crate::error::auth::AuthError;
+use crate::kv::lock_queue::Queue;
+use crate::kv::range::prefix_end;
+use crate::kv::union::KeyUnion;
+use crate::meta::lease::Leases;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request;

@@ -1,7 +1,7 @@
 //! Acts against roles, one table; transactions against their parts; tokens against the changes since.
 
 use super::{Act, AuthError, AuthView, ROOT, cluster_caller};
-use crate::lease::Leases;
+use crate::meta::lease::Leases;
 use bytes::Bytes;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};

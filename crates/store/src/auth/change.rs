@@ -8,7 +8,7 @@ use super::ROOT;
 use super::role::{Role, is_grantable};
 use super::user::User;
 use super::view::AuthView;
-use crate::auth_error::AuthError;
+use crate::error::auth::AuthError;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;

@@ -17,7 +17,7 @@ mod authorize_tests;
 #[cfg(test)]
 mod view_tests;
 
-pub use crate::auth_error::AuthError;
+pub use crate::error::auth::AuthError;
 pub use act::Act;
 pub use authorize::cluster_caller;
 pub(crate) use change::Changed;

@@ -3,7 +3,7 @@
 use super::role::Role;
 use super::user::User;
 use super::view::AuthView;
-use crate::quota::CHANGE_BYTES;
+use crate::meta::quota::CHANGE_BYTES;
 use quorate_proto::quoratepb::command::Operation;
 
 /// What a name in a user's list of roles, or a permission in a role, costs beside its text.

@@ -4,8 +4,8 @@
 
 use super::ROOT;
 use super::role::{Role, reads, writes};
-use crate::key_union::KeyUnion;
-use crate::range::KeyRange;
+use crate::kv::range::KeyRange;
+use crate::kv::union::KeyUnion;
 use bytes::Bytes;
 use quorate_proto::authpb;
 use quorate_proto::quoratepb::UserRecord;

@@ -6,11 +6,11 @@
 //! caller must restart the transaction.
 
 use super::{RangeReply, StoreReader};
-use crate::answer::{OperationAnswer, TxnAnswer};
+use crate::apply::reply::{OperationAnswer, TxnAnswer};
+use crate::apply::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
 use crate::error::Error;
-use crate::ranges::{self, LongRange, RESTARTS_MAX, Ranged};
-use crate::state::{Core, TURN_WORK, key_work};
-use crate::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
+use crate::mvcc::scan::{self, LongRange, RESTARTS_MAX, Ranged};
+use crate::mvcc::state::{Core, TURN_WORK, key_work};
 use quorate_proto::etcdserverpb::TxnRequest;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -131,10 +131,10 @@ impl<'a> TxnReading<'a> {
         while let Some(&step) = self.steps.as_deref().unwrap_or_default().get(self.passed) {
             self.passed += 1;
             let Step::Range(range) = step else { continue };
-            let reply = match ranges::begin(&reader.core, range, Some(self.revision))? {
+            let reply = match scan::begin(&reader.core, range, Some(self.revision))? {
                 Ranged::Done(reply) => reply,
                 Ranged::Long(long) => {
-                    self.work += ranges::SHORT_WORK_MAX;
+                    self.work += scan::SHORT_WORK_MAX;
                     return Ok(Turn::Needs(long));
                 }
             };

@@ -1,11 +1,11 @@
 //! Recognizes upkeep: the small writes that a cluster's applications need even when the store is full.
 //!
 //! Examples are a heartbeat that replaces a value with one of about the same size, the key of a leader election, and
-//! the marker that Kubernetes writes before a compaction. [`crate::quota`] reserves space for such writes. Each member
+//! the marker that Kubernetes writes before a compaction. [`crate::meta::quota`] reserves space for such writes. Each member
 //! decides for itself whether to propose a write; the apply loop treats all writes alike.
 
 use super::StoreReader;
-use crate::quota::{SHORTAGE, put_bytes};
+use crate::meta::quota::{SHORTAGE, put_bytes};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
@@ -36,7 +36,9 @@ impl StoreReader {
         let wanted = put_bytes(request);
         let newest = self.core.state.read().index.get(&request.key).last().copied();
         match newest.filter(|newest| newest.version > 0 && may_read(&request.key)) {
-            Some(newest) => wanted <= crate::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX,
+            Some(newest) => {
+                wanted <= crate::meta::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX
+            }
             None if request.lease != 0 => wanted <= LEASED_BYTES_MAX,
             None => wanted <= MARK_BYTES_MAX,
         }
@@ -74,7 +76,7 @@ pub fn shown(alarms: impl IntoIterator<Item = AlarmMember>) -> Vec<AlarmMember> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::revlog::RevLogConfig;
+    use crate::storage::revlog::RevLogConfig;
     use crate::store::{Bootstrap, Store, StoreConfig};
     use prost::Message;
     use quorate_proto::quoratepb::command::Operation;

@@ -2,7 +2,7 @@
 
 use super::event::{Image, seconds_left};
 use super::path::{join, names};
-use crate::quota::CHANGE_BYTES;
+use crate::meta::quota::CHANGE_BYTES;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 

@@ -23,7 +23,7 @@ use super::range_tree::RangeTree;
 use super::recent::Recent;
 use super::registry::{BATCH, Registry, Stage, Watcher, for_each_revision};
 use super::{Wake, WatchHub};
-use crate::range::{KeyRange, RangeEnd};
+use crate::kv::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,8 +4,8 @@
 
 use super::tests::watching;
 use super::{Delivery, Keeper, StreamLimits, WatchHub, WatchSpec, WatchStream};
-use crate::range::{KeyRange, RangeEnd};
-use crate::revlog::RevLogConfig;
+use crate::kv::range::{KeyRange, RangeEnd};
+use crate::storage::revlog::RevLogConfig;
 use crate::store::{Bootstrap, Store, StoreConfig};
 use bytes::Bytes;
 use prost::Message;

@@ -1,8 +1,8 @@
 //! A change to one key, in the form that all its watchers share.
 
-use crate::encode;
 use crate::error::DiskError;
-use crate::state::{Core, decode_key_value};
+use crate::kv::encode;
+use crate::mvcc::state::{Core, decode_key_value};
 use bytes::Bytes;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -5,11 +5,11 @@
 
 use super::event::EventRecord;
 use super::steps::step;
-use crate::encode::key_of;
 use crate::error::DiskError;
-use crate::key_index::Version;
-use crate::revlog::SegmentSet;
-use crate::state::Core;
+use crate::kv::encode::key_of;
+use crate::mvcc::state::Core;
+use crate::storage::key_index::Version;
+use crate::storage::revlog::SegmentSet;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;

@@ -2,7 +2,7 @@
 
 use super::range_tree::RangeTree;
 use super::steps::step;
-use crate::range::{KeyRange, RangeEnd};
+use crate::kv::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 
 use super::event::EventRecord;
 use crate::error::Error;
-use crate::state::Core;
+use crate::mvcc::state::Core;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;

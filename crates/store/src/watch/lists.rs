@@ -5,7 +5,7 @@
 
 use super::interests::{Address, Interests};
 use super::range_tree::RangeTree;
-use crate::range::KeyRange;
+use crate::kv::range::KeyRange;
 use std::collections::BTreeSet;
 
 /// The state of a watcher. The revision in a variant is the next revision that the watcher needs. A `turn` is a ticket

@@ -32,8 +32,8 @@ mod tests;
 
 pub(crate) use event::EventRecord;
 
-use crate::range::KeyRange;
-use crate::state::Core;
+use crate::kv::range::KeyRange;
+use crate::mvcc::state::Core;
 use bytes::Bytes;
 pub use large::LargeEvents;
 use parking_lot::Mutex;

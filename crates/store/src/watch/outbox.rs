@@ -9,7 +9,7 @@ use super::event::EventRecord;
 use super::registry::{Stage, Watcher};
 use super::steps::step;
 use super::{StreamLimits, Wake};
-use crate::range::RangeEnd;
+use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 

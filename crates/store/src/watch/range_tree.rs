@@ -6,7 +6,7 @@
 
 use super::interests::Address;
 use super::steps::step;
-use crate::range::KeyRange;
+use crate::kv::range::KeyRange;
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::mem;

@@ -7,7 +7,7 @@
 
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
-use crate::state::Core;
+use crate::mvcc::state::Core;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;

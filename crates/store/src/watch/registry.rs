@@ -12,7 +12,7 @@ use super::lists::Lists;
 pub(super) use super::lists::Stage;
 use super::outbox::{End, Given, Item, Stream};
 use super::{StreamLimits, Wake, WatchRefused, WatchSpec};
-use crate::range::RangeEnd;
+use crate::kv::range::RangeEnd;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use promotions::RefusedPromotions;
 use quorate_net::grpc::status::Code;
 use quorate_proto::method::Method;
-use quorate_store::operation_counts::OperationCounts;
+use quorate_store::apply::operation_counts::OperationCounts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};

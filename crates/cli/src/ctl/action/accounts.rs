@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quorate_go_compat::{io_text, word};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 use serde_json::Value;
 
 use crate::ctl::client::Client;

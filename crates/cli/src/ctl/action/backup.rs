@@ -7,7 +7,7 @@ use quorate_backup::{key, names, retention};
 use quorate_go_compat::{counted, duration_text};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest, BackupResponse};
-use quorate_store::times::after;
+use quorate_store::meta::times::after;
 use std::time::Duration;
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@
 
 use quorate_go_compat::word;
 use quorate_proto::etcdserverpb::RangeResponse;
-use quorate_store::queue::{Observer, Queue};
+use quorate_store::kv::lock_queue::{Observer, Queue};
 
 use super::interrupt::Interrupt;
 use super::lock::{SESSION_TTL_SECONDS, canceled, hold};

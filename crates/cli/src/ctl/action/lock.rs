@@ -13,7 +13,7 @@ use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::Reply;
 use quorate_go_compat::word;
-use quorate_store::queue::Place;
+use quorate_store::kv::lock_queue::Place;
 
 /// The TTL of a session whose flag says nothing sensible, in seconds.
 pub(crate) const SESSION_TTL_SECONDS: i64 = 60;

@@ -10,7 +10,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::ctl::client::Client;
 use crate::ctl::failure::CallError;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 /// How many keys are read at once.
 const PAGE_KEYS: i64 = 1000;

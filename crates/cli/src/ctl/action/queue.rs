@@ -1,11 +1,11 @@
 //! How `lock`, `elect` and `register` reach the store: over whichever member answers.
 //!
-//! [`quorate_store::queue`] decides whose turn it is. Here a turn also needs a session that lives for certain.
+//! [`quorate_store::kv::lock_queue`] decides whose turn it is. Here a turn also needs a session that lives for certain.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
 use quorate_proto::mvccpb::Event;
-use quorate_store::queue::{Access, Changes, Place, Queue};
+use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
 
 use crate::ctl::client::{Client, Session, Watch};
 use crate::ctl::failure::{CallError, Failure};

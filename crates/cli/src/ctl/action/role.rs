@@ -11,7 +11,7 @@ use crate::ctl::invocation::Invocation;
 use crate::ctl::print::{Reply, simple};
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 /// `role add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {

@@ -6,7 +6,7 @@
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 use super::{EndpointHealth, Reply, table};
 use quorate_go_compat::word;

@@ -8,8 +8,8 @@ use quorate_net::grpc::failure::DUPLICATE_KEY;
 use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp};
-use quorate_store::key_union::KeyUnion;
-use quorate_store::range::{KeyRange, RangeEnd};
+use quorate_store::kv::range::{KeyRange, RangeEnd};
+use quorate_store::kv::union::KeyUnion;
 use std::collections::BTreeSet;
 use std::mem;
 

@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 /// Levels of transactions in each other; the cluster has its own, lower bound.
 pub(super) const TXN_LEVELS_MAX: usize = 1_024;

@@ -9,8 +9,8 @@ use crate::plant::Plant;
 use quorate_node::api::{CommittedEntry, Input, Payload, SnapshotPoint};
 use quorate_node::apply::{News, Step, Task};
 use quorate_proto::quoratepb::{Command, LeaseExpire, command::Operation};
+use quorate_store::apply::outcome::{LeaseChange, Reply};
 use quorate_store::error::{DiskError, Error};
-use quorate_store::outcome::{LeaseChange, Reply};
 
 impl World {
     /// Something is to be done with the store.

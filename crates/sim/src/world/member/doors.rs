@@ -9,12 +9,12 @@ use quorate_node::api::Input;
 use quorate_proto::etcdserverpb::compare::TargetUnion::CreateRevision;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeResponse, PutResponse, RangeRequest};
 use quorate_proto::quoratepb::{Command, LeaseReply, LeaseRequest, RaftMessage, command::Operation};
+use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
-use quorate_store::feature_level::FeatureLevel;
-use quorate_store::home::Received;
-use quorate_store::lease::Leases;
-use quorate_store::outcome::ReplyBody;
+use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::lease::Leases;
+use quorate_store::storage::persist::Received;
 
 impl World {
     /// Hands a client's command to the node; answers the command's id.

@@ -10,7 +10,7 @@ use quorate_node::wire;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, FeatureLevelSet, PeerMessage};
-use quorate_store::feature_level::FeatureLevel;
+use quorate_store::meta::feature_level::FeatureLevel;
 
 impl World {
     pub(in crate::world) fn tick(&mut self, member: usize) {

@@ -26,7 +26,7 @@ use crate::ctl::settings::Settings;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::quote;
 use quorate_go_compat::word;
-use quorate_store::range::prefix_end;
+use quorate_store::kv::range::prefix_end;
 
 /// How long what follows a check may take, each call.
 const AFTERWARDS: Duration = Duration::from_secs(30);

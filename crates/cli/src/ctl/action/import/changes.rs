@@ -13,7 +13,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_store::revision::Revision;
+use quorate_store::kv::revision::Revision;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

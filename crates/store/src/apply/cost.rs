@@ -1,0 +1,278 @@
+//! The cost of a write: the work of applying it, and the bytes that it stores.
+//!
+//! A request of a few kilobytes can name the whole store a thousand times, so its size says little about its cost. The
+//! member that receives the request computes the cost from the key index, and puts an allowance (an upper bound on the
+//! cost) into the command. Every member computes the cost again when it applies the command. If the data has grown so
+//! that the cost exceeds the allowance, all members refuse the command.
+//!
+//! Work is counted in bytes, with fixed amounts for each step. The keys that a deletion removes are not counted: a key
+//! can be removed only once, and deleting is the way out of a full store.
+
+use crate::apply::txn::ends_comparison;
+use crate::kv::range::KeyRange;
+use crate::meta::quota::{CHANGE_BYTES, put_bytes};
+use crate::mvcc::scan::Plan;
+use crate::mvcc::state::{Core, READ_WORK, State, TURN_WORK, key_work, read_work, visible};
+use crate::storage::key_index::Version;
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::CompareTarget;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::quoratepb::command::Operation;
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+pub use quorate_proto::quoratepb::Cost;
+
+/// The most work that one write may cost: about a quarter of a second.
+pub const WORK_MAX: u64 = 512 << 20;
+
+/// The fixed work of one operation or comparison, in addition to the keys that it visits.
+const OPERATION_WORK: u64 = 1 << 10;
+/// The factor by which sorting a key or value costs more than visiting it.
+const SORT_FACTOR: u64 = 4;
+/// The factor for a put with `ignore_value`, which reads, verifies and writes the old value.
+const KEEP_FACTOR: u64 = 3;
+/// A transaction with more operations and comparisons gets an allowance even if each names one key.
+const PLAIN_OPERATIONS_MAX: usize = 512;
+
+/// The spare work in the first allowance. It covers keys that are added before the command is applied, such as those of
+/// other waiters for a lock.
+const SPARE_WORK: u64 = 256 << 10;
+/// The base amount of spare stored bytes. The first allowance has none, and the second has four times this amount.
+const SPARE_STORED: u64 = 1 << 10;
+/// The most times that a write is proposed. The spare amounts grow fourfold with each attempt.
+pub const ATTEMPTS_MAX: u32 = 6;
+
+/// A callback that returns the value size to assume for a key that the caller may not read, and `None` for other keys.
+/// With the true size, a client could infer that size from the writes that are refused.
+pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
+
+/// Returns whether an operation needs an allowance, because its cost does not follow from the size of the request.
+pub fn needs_allowance(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put(put) => put.ignore_value,
+        Operation::Txn(txn) => !is_plain(txn),
+        _ => false,
+    }
+}
+
+/// Returns whether a transaction is small, reads no stored values, and has only comparisons and ranges of single keys.
+pub fn is_plain(txn: &TxnRequest) -> bool {
+    plain_operations(txn).is_some_and(|count| count <= PLAIN_OPERATIONS_MAX)
+}
+
+/// Counts the comparisons and operations of a transaction. Returns `None` if the cost of any of them depends on the
+/// data.
+fn plain_operations(txn: &TxnRequest) -> Option<usize> {
+    let is_plain = |compare: &Compare| compare.range_end.is_empty() && compare.target != CompareTarget::Value as i32;
+    let compares = txn.compare.iter().all(is_plain).then_some(txn.compare.len())?;
+
+    let operations = txn.success.iter().chain(&txn.failure).map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => range.range_end.is_empty().then_some(1),
+        Some(Request::RequestPut(put)) => (!put.ignore_value).then_some(1),
+        Some(Request::RequestTxn(nested)) => plain_operations(nested).map(|count| count + 1),
+        Some(Request::RequestDeleteRange(_)) | None => Some(1),
+    });
+    Some(compares + operations.sum::<Option<usize>>()?)
+}
+
+/// Returns the allowance for a write of this cost. `attempt` counts from 0.
+pub fn allowance(cost: Cost, attempt: u32) -> Cost {
+    let spare_stored = if attempt == 0 { 0 } else { SPARE_STORED << (2 * attempt) };
+    Cost {
+        work: (cost.work + cost.work / 4 + (SPARE_WORK << (2 * attempt))).min(WORK_MAX),
+        stored: cost.stored + spare_stored,
+    }
+}
+
+/// Returns whether a command stays within its allowance. The result is the same on every member.
+pub(crate) fn is_within(state: &State, operation: &Operation, allowance: Cost) -> bool {
+    let mut meter = Meter::new(Source::Applying(state), allowance.work, &|_| None);
+    meter.operation(operation).is_some_and(|cost| cost.stored <= allowance.stored)
+}
+
+/// Estimates the cost of an operation on the applied state. Returns `None` if its work exceeds `work_max`.
+pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden: &Hidden<'_>) -> Option<Cost> {
+    Meter::new(Source::Shared(core), work_max, hidden).operation(operation)
+}
+
+/// The way in which a `Meter` accesses the key index.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// The apply loop already holds the lock.
+    Applying(&'a State),
+    /// A reader takes the lock for one turn at a time.
+    Shared(&'a Core),
+}
+
+impl Source<'_> {
+    fn with<T>(self, read: impl FnOnce(&State) -> T) -> T {
+        match self {
+            Self::Applying(state) => read(state),
+            Self::Shared(core) => read(&core.state.read()),
+        }
+    }
+
+    /// Returns whether visiting a key with these versions counts as work. Each member removes compacted keys from its
+    /// index at its own pace. The apply loop must not count those keys, or members would compute different costs.
+    fn counts(self, state: &State, versions: &[Version]) -> bool {
+        let survives = |newest: &Version| !newest.is_deletion() || newest.main > state.compact_revision;
+        matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
+    }
+}
+
+/// A callback that returns the price of visiting one key with its versions.
+type Price<'a> = dyn FnMut(&State, &[u8], &[Version]) -> KeyPrice + 'a;
+
+/// The price of visiting one key.
+struct KeyPrice {
+    work: u64,
+    /// Whether the walk ends with this key.
+    is_last: bool,
+}
+
+/// Adds up the work of all comparisons and of both branches. Its methods return `None` as soon as the work exceeds
+/// `work_max`, so measuring is bounded by the same limit.
+struct Meter<'a> {
+    source: Source<'a>,
+    hidden: &'a Hidden<'a>,
+    work: u64,
+    work_max: u64,
+    /// The keys that the transaction has put so far, with their stored bytes. Later ranges of the transaction visit
+    /// these keys, too.
+    puts: BTreeMap<&'a [u8], u64>,
+    has_deleted: bool,
+}
+
+impl<'a> Meter<'a> {
+    fn new(source: Source<'a>, work_max: u64, hidden: &'a Hidden<'a>) -> Self {
+        Self { source, hidden, work: 0, work_max, puts: BTreeMap::new(), has_deleted: false }
+    }
+
+    fn add(&mut self, work: u64) -> Option<()> {
+        self.work += work;
+        (self.work <= self.work_max).then_some(())
+    }
+
+    fn operation(&mut self, operation: &'a Operation) -> Option<Cost> {
+        let stored = match operation {
+            Operation::Put(put) => self.put(put)?,
+            Operation::Txn(txn) => self.txn(txn)?,
+            _ => 0,
+        };
+        Some(Cost { work: self.work, stored })
+    }
+
+    /// Adds the work of a transaction, and returns the stored bytes of its larger branch.
+    fn txn(&mut self, txn: &'a TxnRequest) -> Option<u64> {
+        txn.compare.iter().try_for_each(|compare| self.compare(compare))?;
+        Some(self.branch(&txn.success)?.max(self.branch(&txn.failure)?))
+    }
+
+    fn branch(&mut self, operations: &'a [RequestOp]) -> Option<u64> {
+        let mut stored = 0;
+        for operation in operations {
+            self.add(OPERATION_WORK)?;
+            match &operation.request {
+                Some(Request::RequestRange(range)) => self.range(range)?,
+                Some(Request::RequestPut(put)) => stored += self.put(put)?,
+                Some(Request::RequestTxn(nested)) => stored += self.txn(nested)?,
+                Some(Request::RequestDeleteRange(_)) => self.has_deleted = true,
+                None => {}
+            }
+        }
+        Some(stored)
+    }
+
+    fn put(&mut self, put: &'a PutRequest) -> Option<u64> {
+        let newest = |state: &State| visible(state.index.get(&put.key), state.revision).copied();
+        let kept_bytes =
+            || self.source.with(newest).map(|kept| u64::from(kept.location.length)).max((self.hidden)(&put.key));
+        let stored = match put.ignore_value.then(kept_bytes).flatten() {
+            Some(bytes) => {
+                self.add(KEEP_FACTOR * (READ_WORK + bytes))?;
+                CHANGE_BYTES + bytes
+            }
+            None => put_bytes(put),
+        };
+
+        let known = self.puts.entry(&put.key).or_default();
+        *known = stored.max(*known);
+        Some(stored)
+    }
+
+    fn compare(&mut self, compare: &Compare) -> Option<()> {
+        self.add(OPERATION_WORK)?;
+        let keys = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+        let reads_values = compare.target == CompareTarget::Value as i32;
+        self.walk(keys, false, &mut |_, key, versions| match versions.last() {
+            Some(newest) if reads_values => KeyPrice { work: key_work(key) + read_work(newest), is_last: false },
+            Some(newest) => KeyPrice { work: key_work(key), is_last: ends_comparison(compare, newest) },
+            None => KeyPrice { work: key_work(key), is_last: false },
+        })
+    }
+
+    fn range(&mut self, range: &RangeRequest) -> Option<()> {
+        let is_historic = range.revision > 0;
+        let is_refused = |state: &State| range.revision < state.compact_revision || range.revision > state.revision;
+        // The index counts the keys of the newest revision without a walk.
+        let needs_no_walk = if is_historic { self.source.with(is_refused) } else { range.count_only };
+        if needs_no_walk {
+            return Some(());
+        }
+
+        let plan = Plan::new(range);
+        let factor = if plan.is_sorted { SORT_FACTOR } else { 1 };
+        let price =
+            |key: &[u8], value_work: u64| factor * (key_work(key) + if plan.sorts_values() { value_work } else { 0 });
+
+        // After a deletion, a limited range may reach any of its keys.
+        let is_limited = plan.gather_max > 0 && !is_historic && !self.has_deleted;
+        let keys_max = if is_limited { plan.gather_max.saturating_add(1) } else { usize::MAX };
+        let mut visited = 0;
+        self.walk(plan.keys.clone(), is_historic, &mut |state, key, versions| {
+            let seen = visible(versions, if is_historic { range.revision } else { state.revision });
+            visited += 1;
+            KeyPrice { work: price(key, seen.map_or(0, read_work)), is_last: visited >= keys_max }
+        })?;
+
+        // The range also visits the keys that this transaction has put before it.
+        let own = self.puts.range::<[u8], _>((Bound::Included(&range.key[..]), Bound::Unbounded));
+        for (key, &stored) in own.take_while(|(key, _)| plan.keys.contains(key)).take(keys_max) {
+            self.work += price(key, OPERATION_WORK + stored);
+            if self.work > self.work_max {
+                return None;
+            }
+        }
+        Some(())
+    }
+
+    /// Adds the price of each existing key in the range. If `is_historic` is true, deleted keys are visited, too.
+    fn walk(&mut self, mut keys: KeyRange, is_historic: bool, price: &mut Price<'_>) -> Option<()> {
+        let source = self.source;
+        loop {
+            let mut turn_work = 0;
+            let mut resume = None;
+            source.with(|state| {
+                let mut visit = |key: &[u8], versions: &[Version]| {
+                    if turn_work >= TURN_WORK {
+                        resume = Some(Bytes::copy_from_slice(key));
+                        return ControlFlow::Break(());
+                    }
+                    if !source.counts(state, versions) {
+                        return ControlFlow::Continue(());
+                    }
+                    let KeyPrice { work, is_last } = price(state, key, versions);
+                    turn_work += work;
+                    if is_last { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                };
+                if is_historic { state.index.walk(&keys, &mut visit) } else { state.index.walk_live(&keys, &mut visit) }
+            });
+
+            self.add(turn_work)?;
+            let Some(next) = resume else { return Some(()) };
+            keys.start = next;
+        }
+    }
+}

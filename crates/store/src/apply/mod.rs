@@ -1,0 +1,513 @@
+//! Applies commands to the replicated state.
+//!
+//! The outcome of every command is decided here. The decision depends only on the state and the log entry, so every
+//! member reaches the same outcome. A command is first checked against the alarms, its user's permissions and its
+//! allowance (see `cost`), in this order. A command that fails one of these checks changes nothing.
+
+pub(crate) mod change;
+pub mod cost;
+pub mod operation_counts;
+pub mod outcome;
+pub mod reply;
+pub(crate) mod txn;
+
+use crate::apply::change::Change;
+use crate::apply::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
+use crate::apply::reply::TxnAnswer;
+use crate::apply::txn::Failure;
+use crate::auth::{Act, Changed};
+use crate::error::{DiskError, Error};
+use crate::kv::range::KeyRange;
+use crate::meta::downgrade;
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::integrity::Verdict;
+use crate::meta::lease::Renewal;
+use crate::mvcc::state::{Alarm, Core, State};
+use crate::storage::revlog::RevLog;
+use crate::watch::EventRecord;
+use quorate_proto::Message;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, TxnRequest};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{Command, DigestReport, LeaseExpire, MemberPublish, V2Change, V2Expire, V2Shift};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The party that issued a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Issuer {
+    /// The cluster itself, without a client's request.
+    Cluster,
+    /// A client of the API.
+    Client,
+}
+
+/// A compaction command that was applied.
+pub(crate) struct AppliedCompaction {
+    /// The compact revision before the command; -1 if there was none.
+    pub(crate) previous: i64,
+    /// The compact revision after the command.
+    pub(crate) revision: i64,
+}
+
+/// Applies the commands of one log entry while the store's write lock is held.
+pub(crate) struct Applier<'a> {
+    pub(crate) core: &'a Arc<Core>,
+    pub(crate) state: &'a mut State,
+    pub(crate) log: &'a mut RevLog,
+    /// Collects the events for watchers; `None` if there are no watchers.
+    pub(crate) events: Option<&'a mut Vec<EventRecord>>,
+    pub(crate) scratch: &'a mut Vec<u8>,
+    pub(crate) outcome: &'a mut Outcome,
+    /// Index of the log entry.
+    pub(crate) index: u64,
+    /// Term of the log entry.
+    pub(crate) term: u64,
+    /// Collects the compactions of the entry, whose background work starts after the entry.
+    pub(crate) compacted: &'a mut Vec<AppliedCompaction>,
+}
+
+impl Applier<'_> {
+    /// Applies one command. If `answer` is true, the caller waits at this member, and its reply is added to the
+    /// outcome.
+    pub(crate) fn apply(&mut self, command: &Command, answer: bool) -> Result<(), DiskError> {
+        let operation = command.operation.as_ref();
+        let refusal = operation.and_then(|operation| self.alarm_against(operation)).or_else(|| {
+            let act = Act::of(operation);
+            self.state.auth.authorize(command.caller.as_ref(), act, &self.state.leases).err().map(Error::Auth)
+        });
+        let refusal = refusal.or_else(|| {
+            let is_within = cost::is_within(self.state, operation?, command.allowance?);
+            (!is_within).then_some(Error::OverAllowance)
+        });
+
+        let body = if let Some(error) = refusal {
+            Err(error)
+        } else {
+            let is_cluster = command.caller.as_ref().is_some_and(|caller| caller.cluster);
+            match self.operate(operation, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
+                Ok(body) => Ok(Reply { revision: self.state.revision, body }),
+                // Other members can probably read the record. If this member skipped the command, its state would
+                // diverge from theirs.
+                Err(Failure::Outcome(Error::Corrupt)) => {
+                    return Err(DiskError::corrupt("store", 0, "a transaction cannot read a record that it names"));
+                }
+                Err(Failure::Outcome(error)) => Err(error),
+                Err(Failure::Disk(error)) => return Err(error),
+            }
+        };
+
+        self.outcome.operations.count(operation, body.is_ok());
+        if answer {
+            self.outcome.replies.push((command.id, body));
+        }
+        Ok(())
+    }
+
+    /// Returns the error with which an active alarm refuses the operation. As in etcd, alarms are checked before
+    /// permissions.
+    fn alarm_against(&self, operation: &Operation) -> Option<Error> {
+        if self.state.alarms.is_empty() {
+            return None;
+        }
+        if self.state.is_alarmed_corrupt() && touches_data(operation) {
+            return Some(Error::Corrupt);
+        }
+        (self.state.is_alarmed_full() && takes_space(operation)).then_some(Error::NoSpace)
+    }
+
+    fn operate(&mut self, operation: Option<&Operation>, answer: bool, issuer: Issuer) -> Result<ReplyBody, Failure> {
+        match operation {
+            Some(Operation::Put(request)) => self.put(request, answer),
+            Some(Operation::DeleteRange(request)) => {
+                let core = self.core;
+                let answered = self.change(|change| txn::delete_range(core, change, request, answer))?;
+                Ok(ReplyBody::DeleteRange(Box::new(answered)))
+            }
+            Some(Operation::Txn(request)) => self.txn(request, answer),
+            Some(Operation::Compact(request)) => self.compact(request.revision),
+            Some(Operation::LeaseGrant(request)) => {
+                let renewals = self.state.leases.grant(request.id, request.ttl)?;
+                self.note_lease(0x11, request.id);
+                self.core.counters.leases_granted.fetch_add(1, Relaxed);
+                self.outcome.leases.push(LeaseChange::Granted { id: request.id, ttl_s: request.ttl, renewals });
+                Ok(ReplyBody::Lease { id: request.id, ttl_s: request.ttl })
+            }
+            Some(Operation::LeaseRevoke(request)) => self.end_lease(request.id),
+            Some(Operation::LeaseRenew(request)) => {
+                let Renewal { ttl_s, renewals } = self.state.leases.renew(request.id)?;
+                self.note_lease(0x12, request.id);
+                self.outcome.leases.push(LeaseChange::Renewed { id: request.id, renewals });
+                Ok(ReplyBody::Lease { id: request.id, ttl_s })
+            }
+            Some(Operation::LeaseExpire(request)) => self.expire(request),
+            Some(Operation::Alarm(request)) => Ok(self.alarm(request, issuer)),
+            Some(Operation::MemberPublish(request)) => Ok(self.publish(request)),
+            Some(Operation::DowngradeSet(request)) => self.set_downgrade(&request.target),
+            Some(Operation::ClusterVersionSet(request)) => {
+                self.state.cluster_version.clone_from(&request.version);
+                self.state.v2.note_version();
+                self.outcome.members_changed = true;
+                Ok(ReplyBody::Done)
+            }
+            Some(
+                change @ (Operation::AuthEnable(_)
+                | Operation::AuthDisable(_)
+                | Operation::AuthUserAdd(_)
+                | Operation::AuthUserDelete(_)
+                | Operation::AuthUserChangePassword(_)
+                | Operation::AuthUserGrantRole(_)
+                | Operation::AuthUserRevokeRole(_)
+                | Operation::AuthRoleAdd(_)
+                | Operation::AuthRoleDelete(_)
+                | Operation::AuthRoleGrantPermission(_)
+                | Operation::AuthRoleRevokePermission(_)
+                | Operation::AuthTokenKeySet(_)),
+            ) => self.change_auth(change),
+            // A membership change has a log entry of its own. Inside a batch of commands it is ignored.
+            Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
+            None => Err(Error::UnknownCommand.into()),
+            Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
+            Some(Operation::V2Shift(shift)) => Ok(self.shift_v2(shift)),
+            Some(Operation::V2Change(change)) => Ok(self.change_v2(change)),
+            Some(Operation::V2Expire(expire)) => Ok(self.expire_v2(expire)),
+            Some(Operation::DigestCheck(_)) => {
+                self.state.digest_round.open(self.index);
+                self.outcome.digest_asked = Some((self.index, self.state.digest));
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::DigestReport(report)) => Ok(self.record_digest(report)),
+            // Time marks and backup commands are not part of the digest, because members of earlier releases do not
+            // store them.
+            Some(Operation::TimeMark(mark)) => {
+                self.state.times.note(self.state.revision, mark.unix_s);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupOrder(order)) => {
+                self.state.backup.begin(order, self.index);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupMark(mark)) => {
+                self.state.backup.mark(mark);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupTrial(trial)) => {
+                self.state.backup.begin_trial(trial);
+                Ok(ReplyBody::Done)
+            }
+            Some(Operation::BackupReport(report)) => {
+                self.state.backup.report(report, |id| self.state.members.get(id).is_some());
+                Ok(ReplyBody::Done)
+            }
+        }
+    }
+
+    /// Calls `run` with a new `Change`, and adds its puts and deletions to the counters.
+    fn change<T>(&mut self, run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>) -> Result<T, Failure> {
+        let mut change = Change::new(self.state, self.log, self.events.as_deref_mut(), self.scratch);
+        let result = run(&mut change);
+        self.core.counters.puts.fetch_add(change.put, Relaxed);
+        self.core.counters.put_bytes.fetch_add(change.put_bytes, Relaxed);
+        self.core.counters.deletes.fetch_add(change.deletes, Relaxed);
+        result
+    }
+
+    /// Adds a lease event to the digest. `kind` distinguishes grants, renewals and revocations.
+    fn note_lease(&mut self, kind: u8, id: i64) {
+        let mut bytes = [kind; 9];
+        bytes[1..].copy_from_slice(&id.to_be_bytes());
+        self.state.digest(&bytes);
+    }
+
+    fn put(&mut self, request: &PutRequest, answer: bool) -> Result<ReplyBody, Failure> {
+        txn::check_lease(self.state, request)?;
+        txn::check_previous(self.state, request)?;
+        let core = self.core;
+        let answered = self.change(|change| txn::put(core, change, request, answer))?;
+        Ok(ReplyBody::Put(Box::new(answered)))
+    }
+
+    fn txn(&mut self, request: &TxnRequest, answer: bool) -> Result<ReplyBody, Failure> {
+        self.core.counters.txns.fetch_add(1, Relaxed);
+
+        // Everything that can refuse the transaction runs before the first change, because there is no rollback.
+        let steps = txn::choose(self.state, request)?;
+        txn::check(self.state, &steps)?;
+        let core = self.core;
+        txn::read_ahead(core, self.state, &steps, answer)?;
+
+        let answered = self.change(|change| txn::execute(core, change, &steps, answer))?;
+        Ok(ReplyBody::Txn(Box::new(TxnAnswer { revision: self.state.revision, ..answered })))
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<ReplyBody, Failure> {
+        if revision <= self.state.compact_revision {
+            return Err(Error::Compacted.into());
+        }
+        if revision > self.state.revision {
+            return Err(Error::FutureRevision.into());
+        }
+
+        self.compacted.push(AppliedCompaction { previous: self.state.compact_revision, revision });
+        self.state.compact_revision = revision;
+        self.state.times.compact(revision);
+        self.state.digest(&revision.to_be_bytes());
+        Ok(ReplyBody::Done)
+    }
+
+    fn end_lease(&mut self, id: i64) -> Result<ReplyBody, Failure> {
+        let keys = self.state.leases.end(id)?;
+        self.note_lease(0x13, id);
+        self.change(|change| {
+            for key in &keys {
+                change.delete_range(&KeyRange::new(key.clone(), bytes::Bytes::new()))?;
+            }
+            Ok(())
+        })?;
+
+        self.core.counters.leases_revoked.fetch_add(1, Relaxed);
+        self.outcome.leases.push(LeaseChange::Ended { id });
+        Ok(ReplyBody::Done)
+    }
+
+    /// Ends a lease that the leader found expired. The command is ignored if its term differs from the entry's term, or
+    /// if the lease was renewed after the leader's check.
+    fn expire(&mut self, request: &LeaseExpire) -> Result<ReplyBody, Failure> {
+        let is_current = request.term == self.term
+            && self.state.leases.get(request.id).is_some_and(|lease| lease.renewals == request.renewals);
+        if !is_current {
+            return Ok(ReplyBody::Done);
+        }
+
+        self.core.counters.leases_expired.fetch_add(1, Relaxed);
+        self.end_lease(request.id)
+    }
+
+    /// Records a member's digest in the current round, and raises a CORRUPT alarm for each member that differs from the
+    /// majority.
+    fn record_digest(&mut self, report: &DigestReport) -> ReplyBody {
+        let State { digest_round, members, .. } = &mut *self.state;
+        let named = match digest_round.take(report, members) {
+            Verdict::None => return ReplyBody::Done,
+            Verdict::Differing(members) => members,
+            // There is no majority. As in etcd, member id 0 stands for the whole cluster.
+            Verdict::Undecidable => vec![0],
+        };
+
+        for member in named {
+            let alarm = Alarm { member_id: member, kind: AlarmType::Corrupt as i32 };
+            if self.state.alarms.insert(alarm) {
+                self.state.own_alarms.insert(alarm);
+            }
+            self.outcome.differing.push(member);
+        }
+        self.outcome.alarms_changed = true;
+        ReplyBody::Done
+    }
+
+    /// Raises, clears or lists alarms. A client may clear any alarm, but the cluster clears only the alarms that it
+    /// raised itself.
+    fn alarm(&mut self, request: &AlarmRequest, issuer: Issuer) -> ReplyBody {
+        let requested = Alarm { member_id: request.member_id, kind: request.alarm };
+        let none = AlarmType::None as i32;
+        let alarms = match AlarmAction::try_from(request.action) {
+            // The member was removed while its alarm was in flight. Its lack of space must not block the remaining
+            // members.
+            Ok(AlarmAction::Activate)
+                if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
+            {
+                Vec::new()
+            }
+            Ok(AlarmAction::Activate) if request.alarm != none => {
+                let is_new = self.state.alarms.insert(requested);
+                match issuer {
+                    Issuer::Cluster if is_new => drop(self.state.own_alarms.insert(requested)),
+                    Issuer::Cluster => {}
+                    Issuer::Client => drop(self.state.own_alarms.remove(&requested)),
+                }
+                self.outcome.alarms_changed = true;
+                vec![requested.to_proto()]
+            }
+            Ok(AlarmAction::Deactivate) => {
+                let all = request.member_id == 0 && request.alarm == none;
+                let gone: Vec<_> = self
+                    .state
+                    .alarms
+                    .iter()
+                    .filter(|alarm| all || **alarm == requested)
+                    .filter(|alarm| issuer == Issuer::Client || self.state.own_alarms.contains(*alarm))
+                    .copied()
+                    .collect();
+                for alarm in &gone {
+                    self.state.alarms.remove(alarm);
+                    self.state.own_alarms.remove(alarm);
+                }
+                self.outcome.alarms_changed |= !gone.is_empty();
+                gone.into_iter().map(Alarm::to_proto).collect()
+            }
+            Ok(AlarmAction::Get) => {
+                let wanted = |alarm: &Alarm| request.alarm == none || alarm.kind == request.alarm;
+                self.state.alarms.iter().copied().filter(wanted).map(Alarm::to_proto).collect()
+            }
+            _ => Vec::new(),
+        };
+        ReplyBody::Alarms(alarms)
+    }
+
+    fn change_auth(&mut self, operation: &Operation) -> Result<ReplyBody, Failure> {
+        if self.core.change_auth(&mut self.state.auth, operation).map_err(Error::Auth)? == Changed::Yes {
+            let mut bytes = vec![0x21];
+            operation.encode(&mut bytes);
+            self.state.digest(&bytes);
+        }
+        Ok(ReplyBody::Done)
+    }
+
+    /// Raises the cluster's feature level. The level is not part of the digest, so that the tools of release 0.2.0 can
+    /// verify a backup that contains no newer commands.
+    fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
+        if level > FeatureLevel::NEWEST {
+            let path = format!("the feature level in entry {} of the log", self.index);
+            return Err(Failure::Disk(DiskError::Version { path, found: level.0, supported: FeatureLevel::NEWEST.0 }));
+        }
+
+        if level > self.state.feature_level {
+            self.state.feature_level = level;
+            self.core.feature_level.store(level.0, Relaxed);
+            self.outcome.feature_level = Some(level);
+            self.outcome.members_changed = true;
+        }
+        Ok(ReplyBody::Done)
+    }
+
+    /// Sets the clock of the v2 tree. Below feature level 3 the tree has no clock, because the times in commands may
+    /// come from any member.
+    fn note_v2_time(&mut self, time_ns: i64) {
+        if self.state.feature_level >= FeatureLevel::V0_3 {
+            self.state.v2.time_ns = time_ns;
+            self.outcome.v2_time_ns = Some(time_ns);
+        }
+    }
+
+    fn shift_v2(&mut self, shift: &V2Shift) -> ReplyBody {
+        self.state.v2.shift(shift.by_ns);
+        self.note_v2_time(shift.time_ns);
+        self.state.digest(&[&[0x33][..], &shift.by_ns.to_be_bytes()].concat());
+        ReplyBody::Done
+    }
+
+    fn change_v2(&mut self, change: &V2Change) -> ReplyBody {
+        self.note_v2_time(change.time_ns);
+        let answer = self.state.v2.change(change, &self.core.v2_hub, &self.core.v2_stats);
+        if answer.outcome.is_ok() {
+            let mut bytes = vec![0x31];
+            bytes.extend_from_slice(&answer.index.to_be_bytes());
+            change.encode(&mut bytes).expect("a vector grows");
+            self.state.digest(&bytes);
+        }
+        ReplyBody::V2(Box::new(answer))
+    }
+
+    /// Removes the v2 nodes that have expired by the leader's clock. The command is ignored if its term differs from
+    /// the entry's term. Renewals need no check: a node whose TTL was extended earlier in the log already has its new
+    /// deadline.
+    fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
+        if request.term == self.term {
+            self.note_v2_time(request.time_ns);
+            let events = self.state.v2.expire(request.time_ns, &self.core.v2_hub, &self.core.v2_stats);
+            for event in events {
+                let mut bytes = vec![0x32];
+                bytes.extend_from_slice(&event.index().to_be_bytes());
+                bytes.extend_from_slice(&event.node.path);
+                self.state.digest(&bytes);
+            }
+        }
+        ReplyBody::Done
+    }
+
+    /// Starts a downgrade to `target`, or cancels the current downgrade if `target` is empty.
+    fn set_downgrade(&mut self, target: &str) -> Result<ReplyBody, Failure> {
+        let state = &mut *self.state;
+        if !target.is_empty() {
+            downgrade::check(&state.cluster_version, &state.downgrade_target, target)?;
+        } else if state.downgrade_target.is_empty() {
+            return Err(Error::NoInflightDowngrade.into());
+        }
+
+        state.downgrade_target.replace_range(.., target);
+        state.digest(&[&[0x41], target.as_bytes()].concat());
+        Ok(ReplyBody::Done)
+    }
+
+    fn publish(&mut self, request: &MemberPublish) -> ReplyBody {
+        if let Some(member) = self.state.members.get_mut(request.member_id) {
+            member.name.clone_from(&request.name);
+            member.client_ur_ls.clone_from(&request.client_urls);
+            self.outcome.members_changed = true;
+            self.state.v2.note_member(request.member_id);
+        }
+        ReplyBody::Done
+    }
+}
+
+/// Returns whether a CORRUPT alarm refuses the operation, as in etcd. Lease renewals, alarms, membership changes and
+/// the like stay allowed, because the cluster needs them to recover.
+fn touches_data(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put(_)
+        | Operation::DeleteRange(_)
+        | Operation::Txn(_)
+        | Operation::Compact(_)
+        | Operation::LeaseGrant(_)
+        | Operation::LeaseRevoke(_)
+        | Operation::LeaseExpire(_)
+        | Operation::V2Change(_)
+        | Operation::V2Expire(_) => true,
+        // The leader has moved its clock already, so the deadlines must follow.
+        Operation::V2Shift(_) => false,
+        Operation::LeaseRenew(_)
+        | Operation::FeatureLevelSet(_)
+        | Operation::Alarm(_)
+        | Operation::MemberPublish(_)
+        | Operation::ClusterVersionSet(_)
+        | Operation::DowngradeSet(_)
+        | Operation::AuthEnable(_)
+        | Operation::AuthDisable(_)
+        | Operation::AuthUserAdd(_)
+        | Operation::AuthUserDelete(_)
+        | Operation::AuthUserChangePassword(_)
+        | Operation::AuthUserGrantRole(_)
+        | Operation::AuthUserRevokeRole(_)
+        | Operation::AuthRoleAdd(_)
+        | Operation::AuthRoleDelete(_)
+        | Operation::AuthRoleGrantPermission(_)
+        | Operation::AuthRoleRevokePermission(_)
+        | Operation::AuthTokenKeySet(_)
+        | Operation::MemberChange(_)
+        | Operation::DigestCheck(_)
+        | Operation::DigestReport(_)
+        | Operation::TimeMark(_)
+        | Operation::BackupOrder(_)
+        | Operation::BackupTrial(_)
+        | Operation::BackupReport(_)
+        | Operation::BackupMark(_) => false,
+    }
+}
+
+/// Returns whether a NOSPACE alarm refuses the operation.
+fn takes_space(operation: &Operation) -> bool {
+    match operation {
+        Operation::Put(_) | Operation::LeaseGrant(_) => true,
+        Operation::Txn(request) => txn_puts(request),
+        _ => false,
+    }
+}
+
+fn txn_puts(request: &TxnRequest) -> bool {
+    use quorate_proto::etcdserverpb::request_op::Request;
+    request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
+        Some(Request::RequestPut(_)) => true,
+        Some(Request::RequestTxn(nested)) => txn_puts(nested),
+        _ => false,
+    })
+}

@@ -1,0 +1,93 @@
+//! The results of applying a log entry: replies for callers, and changes that the rest of the member must act on.
+
+use crate::apply::operation_counts::OperationCounts;
+use crate::apply::reply::{DeleteAnswer, PutAnswer, TxnAnswer};
+use crate::error::Error;
+use crate::meta::feature_level::FeatureLevel;
+use crate::v2::Answer;
+use quorate_proto::etcdserverpb::{AlarmMember, Member};
+
+/// The result of applying one log entry.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The id and the result of each command whose caller waits at this member.
+    pub replies: Vec<(u64, Result<Reply, Error>)>,
+    /// The changes to leases, in the order of the commands.
+    pub leases: Vec<LeaseChange>,
+    /// Whether members, their addresses, the cluster version or the feature level changed.
+    pub members_changed: bool,
+    /// The feature level, if the entry raised it.
+    pub feature_level: Option<FeatureLevel>,
+    /// The new clock of the v2 tree in ns since 1970, if the entry set it.
+    pub v2_time_ns: Option<i64>,
+    /// Whether alarms were raised or cleared.
+    pub alarms_changed: bool,
+    /// The entry's index and this member's digest at that point, if the entry opened a round of digests. The member
+    /// must report them to the cluster.
+    pub digest_asked: Option<(u64, u64)>,
+    /// Ids of the members whose digest differs from the majority's. Id 0 means that there is no majority.
+    pub differing: Vec<u64>,
+    /// Counts of the entry's operations.
+    pub operations: OperationCounts,
+}
+
+/// The reply to a command. The member that sends it adds the response header.
+#[derive(Clone, Debug)]
+pub struct Reply {
+    /// The store's revision after the command.
+    pub revision: i64,
+    /// The part of the reply that depends on the kind of command.
+    pub body: ReplyBody,
+}
+
+/// The reply to each kind of command. Large variants are boxed to keep every reply small.
+#[derive(Clone, Debug)]
+pub enum ReplyBody {
+    /// The reply to a put.
+    Put(Box<PutAnswer>),
+    /// The reply to a deletion.
+    DeleteRange(Box<DeleteAnswer>),
+    /// The reply to a transaction.
+    Txn(Box<TxnAnswer>),
+    /// The reply to a lease grant or renewal.
+    Lease {
+        /// The lease's id.
+        id: i64,
+        /// The granted TTL, in seconds.
+        ttl_s: i64,
+    },
+    /// The alarms that an alarm request raised, cleared or listed.
+    Alarms(Vec<AlarmMember>),
+    /// All members after a membership change, sorted by id.
+    Members(Vec<Member>),
+    /// The reply to a change of the v2 tree.
+    V2(Box<Answer>),
+    /// A reply that consists only of the header.
+    Done,
+}
+
+/// A change to a lease. The store has no clock, so the node uses these changes to track the deadlines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeaseChange {
+    /// The lease was granted.
+    Granted {
+        /// The lease's id.
+        id: i64,
+        /// The granted TTL, in seconds.
+        ttl_s: i64,
+        /// The sequence number of the grant; see [`crate::meta::lease::Lease::renewals`].
+        renewals: u64,
+    },
+    /// The lease was renewed, so its TTL starts again.
+    Renewed {
+        /// The lease's id.
+        id: i64,
+        /// The sequence number of the renewal.
+        renewals: u64,
+    },
+    /// The lease was revoked or has expired.
+    Ended {
+        /// The lease's id.
+        id: i64,
+    },
+}

@@ -1,0 +1,243 @@
+//! Checks and executes transactions.
+//!
+//! As in etcd, a transaction has three phases. First all comparisons, including nested ones, are evaluated on the state
+//! before the transaction. Then every chosen operation is checked. Only then are the operations executed, so a
+//! transaction that fails changes nothing.
+
+mod choosing;
+
+pub(crate) use choosing::{Choosing, Step, ends_comparison};
+
+use crate::apply::change::Change;
+use crate::apply::reply::{
+    DeleteAnswer, OperationAnswer, PutAnswer, TAG_PREVIOUS_OF_DELETION, TAG_PREVIOUS_OF_PUT, TxnAnswer,
+};
+use crate::error::{DiskError, Error};
+use crate::kv::range::KeyRange;
+use crate::kv::union::KeyUnion;
+use crate::mvcc::scan::{RangeItems, range_in};
+use crate::mvcc::state::{Core, State, decode_key_value, visible};
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use std::slice;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The reason why a command failed: an error for the caller, or a fault of this member's files.
+pub(crate) enum Failure {
+    Outcome(Error),
+    Disk(DiskError),
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::Outcome(error)
+    }
+}
+
+impl From<DiskError> for Failure {
+    fn from(error: DiskError) -> Self {
+        Self::Disk(error)
+    }
+}
+
+/// Evaluates all comparisons at the newest revision without pausing, and returns the chosen steps.
+pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
+    let mut choosing = Choosing::new(request);
+    loop {
+        if let Some(steps) = choosing.turn(state, state.revision, &mut { u64::MAX })? {
+            return Ok(steps);
+        }
+    }
+}
+
+/// Returns the chosen steps if none of them writes in the current state. Such a transaction can be served as a read,
+/// without a log entry. Returns `None` if the transaction must go through the log.
+pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
+    // An alarm can refuse a transaction because of a branch that is not chosen, so the apply loop must decide.
+    let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
+    let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
+    (!writes).then_some(steps)
+}
+
+/// Checks that every step can be executed, and returns the error of the first step that cannot.
+pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
+    let mut deleted = KeyUnion::default();
+    for step in steps {
+        match step {
+            Step::Range(range) => check_range(state, range)?,
+            Step::Put(put) => {
+                check_lease(state, put)?;
+                check_previous(state, put)?;
+                // Validation refuses most transactions that delete and put the same key. As in etcd, it misses
+                // deletions with an open range end, so that case is caught here.
+                if keeps_previous(put) && deleted.contains(&put.key) {
+                    return Err(Error::KeyNotFound);
+                }
+            }
+            Step::DeleteRange(delete) => deleted.add(KeyRange::new(delete.key.clone(), delete.range_end.clone())),
+            Step::Txn { .. } | Step::Nothing => {}
+        }
+    }
+    Ok(())
+}
+
+fn check_range(state: &State, range: &RangeRequest) -> Result<(), Error> {
+    match range.revision {
+        0 => Ok(()),
+        revision if revision > state.revision => Err(Error::FutureRevision),
+        revision if revision < state.compact_revision => Err(Error::Compacted),
+        _ => Ok(()),
+    }
+}
+
+fn keeps_previous(put: &PutRequest) -> bool {
+    put.ignore_value || put.ignore_lease
+}
+
+/// Checks that the key exists if the put keeps the previous value or lease.
+pub(crate) fn check_previous(state: &State, put: &PutRequest) -> Result<(), Error> {
+    if keeps_previous(put) && visible(state.index.get(&put.key), state.revision).is_none() {
+        return Err(Error::KeyNotFound);
+    }
+    Ok(())
+}
+
+/// Checks that the lease of a put exists, if the put names a lease.
+pub(crate) fn check_lease(state: &State, put: &PutRequest) -> Result<(), Error> {
+    if put.lease != 0 && state.leases.get(put.lease).is_none() {
+        return Err(Error::LeaseNotFound);
+    }
+    Ok(())
+}
+
+/// Returns the key-values that a range holds before a write, to be encoded as field `tag` of the reply. Returns `None`
+/// if the range holds no keys.
+fn previous(core: &Arc<Core>, state: &State, range: &KeyRange, tag: u8) -> Option<Box<RangeItems>> {
+    Some(RangeItems::newest(core, state, range, tag)).filter(|items| !items.is_empty()).map(Box::new)
+}
+
+/// Executes a put that has passed `check_lease` and `check_previous`.
+pub(crate) fn put(
+    core: &Arc<Core>,
+    change: &mut Change<'_>,
+    request: &PutRequest,
+    answer: bool,
+) -> Result<PutAnswer, Failure> {
+    debug_assert!(check_lease(change.state, request).is_ok(), "a put's lease is checked before the put is executed");
+
+    let shown = if request.prev_kv && answer {
+        previous(core, change.state, &KeyRange::new(request.key.clone(), Bytes::new()), TAG_PREVIOUS_OF_PUT)
+    } else {
+        None
+    };
+
+    let mut value = request.value.clone();
+    let mut lease = request.lease;
+    if keeps_previous(request)
+        && let Some(kept) = visible(change.state.index.get(&request.key), change.state.revision)
+    {
+        if request.ignore_value {
+            value = decode_key_value(change.state.view.read(kept.location)?.key_value)?.value;
+        }
+        if request.ignore_lease {
+            lease = kept.lease;
+        }
+    }
+
+    change.put(&request.key, &value, lease)?;
+    Ok(PutAnswer { revision: change.state.revision, previous: shown })
+}
+
+/// Deletes the keys of a range.
+pub(crate) fn delete_range(
+    core: &Arc<Core>,
+    change: &mut Change<'_>,
+    request: &DeleteRangeRequest,
+    answer: bool,
+) -> Result<DeleteAnswer, Failure> {
+    let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+    let shown =
+        if request.prev_kv && answer { previous(core, change.state, &range, TAG_PREVIOUS_OF_DELETION) } else { None };
+    let deleted = change.delete_range(&range)?;
+    Ok(DeleteAnswer { revision: change.state.revision, deleted, previous: shown })
+}
+
+/// Returns whether executing a range reads the values themselves, and not only their locations.
+fn reads_values(range: &RangeRequest) -> bool {
+    range.sort_target == SortTarget::Value as i32 && !range.count_only
+}
+
+/// Returns whether any step after the first write reads a stored value.
+fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
+    let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
+    let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);
+    later.iter().any(|step| match step {
+        Step::Range(range) => answer && reads_values(range),
+        Step::Put(put) => put.ignore_value,
+        Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => false,
+    })
+}
+
+/// Reads the values that the steps will need, if any of them is needed after the first write. A broken record is then
+/// found while the state is still unchanged, so the command can be retried after the repair.
+pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], answer: bool) -> Result<(), Failure> {
+    if !reads_late(steps, answer) {
+        return Ok(());
+    }
+
+    for step in steps {
+        match step {
+            Step::Range(range) if reads_values(range) => drop(range_in(core, state, range, state.revision)?),
+            Step::Put(put) if put.ignore_value => drop(state.key_value_at(&put.key, state.revision)?),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Executes steps that have passed `check`. Ranges are skipped if `answer` is false, because no caller waits for them
+/// at this member.
+pub(crate) fn execute(
+    core: &Arc<Core>,
+    change: &mut Change<'_>,
+    steps: &[Step<'_>],
+    answer: bool,
+) -> Result<TxnAnswer, Failure> {
+    answer_each(&mut steps.iter(), &mut |step| {
+        Ok(match step {
+            Step::Range(range) => {
+                core.counters.ranges.fetch_add(1, Relaxed);
+                if !answer {
+                    return Ok(OperationAnswer::Nothing);
+                }
+                OperationAnswer::Range(range_in(core, change.state, range, change.state.revision)?)
+            }
+            Step::Put(request) => OperationAnswer::Put(put(core, change, request, answer)?),
+            Step::DeleteRange(request) => OperationAnswer::DeleteRange(delete_range(core, change, request, answer)?),
+            Step::Txn { .. } | Step::Nothing => OperationAnswer::Nothing,
+        })
+    })
+}
+
+/// Builds the reply to the transaction whose step comes first in `steps`. Calls `each` for the reply to every
+/// operation, and recurses into nested transactions. Leaves the revision at 0, which nested transactions keep, as in
+/// etcd.
+pub(crate) fn answer_each<E>(
+    steps: &mut slice::Iter<'_, Step<'_>>,
+    each: &mut dyn FnMut(&Step<'_>) -> Result<OperationAnswer, E>,
+) -> Result<TxnAnswer, E> {
+    let Some(&Step::Txn { succeeded, operations }) = steps.next() else {
+        unreachable!("a transaction begins its steps")
+    };
+
+    let mut answers = Vec::with_capacity(operations);
+    for _ in 0..operations {
+        answers.push(match steps.as_slice().first() {
+            Some(Step::Txn { .. }) => OperationAnswer::Txn(answer_each(steps, each)?),
+            _ => each(steps.next().expect("as many as were counted"))?,
+        });
+    }
+    Ok(TxnAnswer { revision: 0, succeeded, operations: answers })
+}

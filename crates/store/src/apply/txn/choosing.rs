@@ -1,0 +1,193 @@
+//! Evaluates the comparisons of a transaction, including those of nested transactions.
+//!
+//! The operations of the chosen branches are flattened into one list of steps, in pre-order. Later stages go through
+//! this list and never have to choose a branch.
+
+use super::Failure;
+use crate::kv::range::KeyRange;
+use crate::mvcc::state::{State, decode_key_value, key_work, read_work};
+use crate::storage::key_index::Version;
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::slice;
+
+/// One operation of a chosen branch.
+#[derive(Clone, Copy)]
+pub(crate) enum Step<'a> {
+    /// A transaction. Its `operations` direct children follow it in the list, and each nested transaction is followed
+    /// by its own children.
+    Txn {
+        /// Whether all its comparisons held.
+        succeeded: bool,
+        operations: usize,
+    },
+    Range(&'a RangeRequest),
+    Put(&'a PutRequest),
+    DeleteRange(&'a DeleteRangeRequest),
+    /// An operation whose `request` field is not set.
+    Nothing,
+}
+
+/// A resumable evaluation of a transaction's comparisons. It can pause, because one request may visit every key of the
+/// store a hundred thousand times.
+pub(crate) struct Choosing<'a> {
+    /// The transaction whose comparisons are being evaluated.
+    comparing: Option<&'a TxnRequest>,
+    /// Number of that transaction's comparisons that have held so far.
+    held: usize,
+    /// Progress of the current comparison, if the previous turn ended in the middle of it.
+    paused: Option<Paused>,
+    /// Stack of the chosen branches with their remaining operations. The innermost branch is last.
+    entered: Vec<slice::Iter<'a, RequestOp>>,
+    steps: Vec<Step<'a>>,
+}
+
+/// The point at which a comparison over a range of keys resumes.
+struct Paused {
+    /// The next key to compare.
+    next_key: Bytes,
+    /// Whether the range has an existing key before `next_key`.
+    any_key_exists: bool,
+}
+
+impl<'a> Choosing<'a> {
+    pub(crate) fn new(request: &'a TxnRequest) -> Self {
+        Self { comparing: Some(request), held: 0, paused: None, entered: Vec::with_capacity(1), steps: Vec::new() }
+    }
+
+    /// Evaluates comparisons at `revision` until `work_left` is used up. Returns `None` if another turn is needed, and
+    /// otherwise all steps, starting with the step of the outermost transaction.
+    pub(crate) fn turn(
+        &mut self,
+        state: &State,
+        revision: i64,
+        work_left: &mut u64,
+    ) -> Result<Option<Vec<Step<'a>>>, Failure> {
+        loop {
+            if let Some(request) = self.comparing {
+                let mut holds = true;
+                while holds && let Some(compare) = request.compare.get(self.held) {
+                    match self.compare(state, compare, revision, work_left)? {
+                        Some(outcome) => holds = outcome,
+                        None => return Ok(None),
+                    }
+                    self.held += 1;
+                }
+
+                self.comparing = None;
+                self.held = 0;
+                let branch = if holds { &request.success } else { &request.failure };
+                self.steps.push(Step::Txn { succeeded: holds, operations: branch.len() });
+                self.entered.push(branch.iter());
+            }
+
+            let Some(branch) = self.entered.last_mut() else { return Ok(Some(std::mem::take(&mut self.steps))) };
+            match branch.next().map(|operation| &operation.request) {
+                None => drop(self.entered.pop()),
+                Some(Some(Request::RequestTxn(nested))) => self.comparing = Some(nested),
+                Some(Some(Request::RequestRange(range))) => self.steps.push(Step::Range(range)),
+                Some(Some(Request::RequestPut(put))) => self.steps.push(Step::Put(put)),
+                Some(Some(Request::RequestDeleteRange(delete))) => self.steps.push(Step::DeleteRange(delete)),
+                Some(None) => self.steps.push(Step::Nothing),
+            }
+        }
+    }
+
+    /// Returns whether a comparison holds for every key of its range, or `None` if `work_left` ran out first.
+    fn compare(
+        &mut self,
+        state: &State,
+        compare: &Compare,
+        revision: i64,
+        work_left: &mut u64,
+    ) -> Result<Option<bool>, Failure> {
+        let mut range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+        let mut any = false;
+        if let Some(paused) = self.paused.take() {
+            range.start = paused.next_key;
+            any = paused.any_key_exists;
+        }
+
+        let mut outcome = Ok(true);
+        let reads_values = compare.target == CompareTarget::Value as i32;
+        state.walk(&range, revision, &mut |key, version| {
+            if *work_left == 0 {
+                self.paused = Some(Paused { next_key: Bytes::copy_from_slice(key), any_key_exists: any });
+                return ControlFlow::Break(());
+            }
+            let value_work = version.filter(|_| reads_values).map_or(0, read_work);
+            *work_left = work_left.saturating_sub(key_work(key) + value_work);
+            if version.is_some() {
+                any = true;
+                outcome = compare_version(state, compare, version);
+            }
+            if matches!(outcome, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+
+        if self.paused.is_some() {
+            return Ok(None);
+        }
+        if any {
+            return outcome.map(Some);
+        }
+
+        *work_left = work_left.saturating_sub(key_work(&compare.key));
+        // No key exists in the range. A comparison of values then fails, and all other comparisons see the number 0.
+        Ok(Some(!reads_values && holds(compare, None, &[])))
+    }
+}
+
+/// Returns whether a comparison fails at this version, and so visits no further keys. The comparison must not be one of
+/// values.
+pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
+    !holds(compare, Some(version), &[])
+}
+
+fn compare_version(state: &State, compare: &Compare, version: Option<&Version>) -> Result<bool, Failure> {
+    let stored = match version.filter(|_| compare.target == CompareTarget::Value as i32) {
+        Some(version) => decode_key_value(state.view.read(version.location)?.key_value)?.value,
+        None => Bytes::new(),
+    };
+    Ok(holds(compare, version, &stored))
+}
+
+/// Returns whether a comparison holds for one version of a key. `stored` is the version's value.
+fn holds(compare: &Compare, version: Option<&Version>, stored: &[u8]) -> bool {
+    let number = |wanted: i64, got: fn(&Version) -> i64| version.map_or(0, got).cmp(&wanted);
+    let union = compare.target_union.as_ref();
+    let ordering = match CompareTarget::try_from(compare.target) {
+        Ok(CompareTarget::Version) => {
+            let wanted = if let Some(TargetUnion::Version(wanted)) = union { *wanted } else { 0 };
+            number(wanted, |version| version.version)
+        }
+        Ok(CompareTarget::Create) => {
+            let wanted = if let Some(TargetUnion::CreateRevision(wanted)) = union { *wanted } else { 0 };
+            number(wanted, |version| version.create_revision)
+        }
+        Ok(CompareTarget::Mod) => {
+            let wanted = if let Some(TargetUnion::ModRevision(wanted)) = union { *wanted } else { 0 };
+            number(wanted, |version| version.main)
+        }
+        Ok(CompareTarget::Lease) => {
+            let wanted = if let Some(TargetUnion::Lease(wanted)) = union { *wanted } else { 0 };
+            number(wanted, |version| version.lease)
+        }
+        Ok(CompareTarget::Value) => {
+            let wanted = if let Some(TargetUnion::Value(wanted)) = union { &wanted[..] } else { &[] };
+            stored.cmp(wanted)
+        }
+        Err(_) => Ordering::Equal,
+    };
+
+    match CompareResult::try_from(compare.result) {
+        Ok(CompareResult::Equal) => ordering.is_eq(),
+        Ok(CompareResult::NotEqual) => ordering.is_ne(),
+        Ok(CompareResult::Greater) => ordering.is_gt(),
+        Ok(CompareResult::Less) => ordering.is_lt(),
+        Err(_) => true,
+    }
+}

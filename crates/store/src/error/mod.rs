@@ -1,0 +1,138 @@
+//! The store's two kinds of errors. An `Error` is the result of a request, and is returned to the client. A `DiskError`
+//! is a fault of this member's own files or disk.
+
+pub(crate) mod auth;
+mod codes;
+
+use crate::error::auth::AuthError;
+use thiserror::Error;
+
+/// The reason why a well-formed request failed, with etcd's text where etcd has one. Each error maps to a gRPC status.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum Error {
+    /// The key of a put with `ignore_value` or `ignore_lease` does not exist.
+    #[error("etcdserver: key not found")]
+    KeyNotFound,
+    /// A read names a revision below the compact revision, or a compaction names a revision at or below it.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted,
+    /// The revision is greater than the store's current revision.
+    #[error("etcdserver: mvcc: required revision is a future revision")]
+    FutureRevision,
+    /// The quota is used up, and the operation would make the store grow.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    /// The lease does not exist.
+    #[error("etcdserver: requested lease not found")]
+    LeaseNotFound,
+    /// A lease with this id already exists.
+    #[error("etcdserver: lease already exists")]
+    LeaseExists,
+    /// The TTL is longer than 9,000,000,000 seconds.
+    #[error("etcdserver: too large lease TTL")]
+    LeaseTtlTooLarge,
+    /// A stored record is broken, or a CORRUPT alarm refuses the operation.
+    #[error("etcdserver: corrupt cluster")]
+    Corrupt,
+    /// The caller lacks permission, or a change of users and roles is invalid.
+    #[error(transparent)]
+    Auth(#[from] AuthError),
+    /// A member with this id already exists.
+    #[error("etcdserver: member ID already exist")]
+    MemberExists,
+    /// Another member already uses one of the peer URLs.
+    #[error("etcdserver: Peer URLs already exists")]
+    PeerUrlExists,
+    /// The member does not exist or was removed.
+    #[error("etcdserver: member not found")]
+    MemberNotFound,
+    /// The member to promote is not a learner.
+    #[error("etcdserver: can only promote a learner member")]
+    MemberNotLearner,
+    /// The cluster already has as many learners as `--max-learners` allows.
+    #[error("etcdserver: too many learner members in cluster")]
+    TooManyLearners,
+    /// The membership change would leave no members, or too few that have ever started.
+    #[error("etcdserver: re-configuration failed due to not enough started members")]
+    NotEnoughStartedMembers,
+    /// The cluster version has not been set yet.
+    #[error("etcdserver: cluster version not found during downgrade")]
+    ClusterVersionUnavailable,
+    /// The downgrade target is not exactly one minor version below the cluster version.
+    #[error("etcdserver: invalid downgrade target version")]
+    InvalidDowngradeTarget,
+    /// A downgrade is already in progress.
+    #[error("etcdserver: cluster has a downgrade job in progress")]
+    DowngradeInProcess,
+    /// There is no downgrade to cancel.
+    #[error("etcdserver: no inflight downgrade job")]
+    NoInflightDowngrade,
+    /// The logged command has no operation, because a leader of an older release dropped the operation that it did not
+    /// know.
+    #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
+    UnknownCommand,
+    /// The write costs more than [`crate::apply::cost::WORK_MAX`].
+    #[error(
+        "quorate: the transaction writes, and its comparisons and ranges visit too many keys or values: name fewer keys, or read \
+         them in a transaction that does not write"
+    )]
+    TooCostly,
+    /// The data changed after the write was measured, and the write exceeds its allowance. The write changed nothing
+    /// and may be proposed again.
+    #[error("etcdserver: too many requests")]
+    OverAllowance,
+    /// The read would exceed the memory limit for a single read.
+    #[error("quorate: the answer needs too much memory: ask for fewer keys at a time")]
+    AnswerTooLarge,
+}
+
+/// A failure to open, read or write the member's own files. The member stops unless it can repair the damage. The text
+/// names the file and, for damaged data, the offset and the next step.
+#[derive(Debug, Error)]
+pub enum DiskError {
+    /// The operating system returned an error.
+    #[error("{path}: {source}")]
+    Io {
+        /// Path of the file.
+        path: String,
+        /// The operating system's error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The file's contents differ from the bytes that were written.
+    #[error(
+        "{path}: corrupt at offset {offset}: {what}. The file was changed or the disk is failing. Remove this member from its \
+         cluster and add it again with an empty data folder (`quorate ctl member replace` does both); the last member of all goes \
+         on with what can be read by `etcdutl recover`, or from a backup"
+    )]
+    Corrupt {
+        /// Path of the file.
+        path: String,
+        /// Byte offset of the damage in the file.
+        offset: u64,
+        /// A description of the data that was found and the data that was expected.
+        what: String,
+    },
+    /// The file has a format version that this release cannot read.
+    #[error("{path}: format version {found} is not supported (this release reads {supported}); use a matching release")]
+    Version {
+        /// Path of the file.
+        path: String,
+        /// The file's format version.
+        found: u32,
+        /// The format version that this release supports.
+        supported: u32,
+    },
+}
+
+impl DiskError {
+    /// Wraps an I/O error with the path of its file.
+    pub fn io(path: impl Into<String>, source: std::io::Error) -> Self {
+        Self::Io { path: path.into(), source }
+    }
+
+    /// Creates the error for damaged data at `offset` in a file.
+    pub fn corrupt(path: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
+        Self::Corrupt { path: path.into(), offset, what: what.into() }
+    }
+}

@@ -1,0 +1,165 @@
+//! The changes that give a place to a member that arrives without data (`--initial-cluster-state=auto`).
+//!
+//! It always gets a new id, because the member that had its name may have voted or acknowledged entries. The server and the
+//! simulator both go by [`Membership::step_for`].
+
+use super::{Membership, share_url};
+use crate::meta::feature_level::FeatureLevel;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::MemberChange;
+use quorate_proto::quoratepb::member_change::Action;
+
+/// The changes for one arrival, in their order.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Step {
+    /// The members that it succeeds. None of them may still answer.
+    pub predecessors: Vec<u64>,
+    /// Removals first, then its addition as a learner.
+    pub changes: Vec<MemberChange>,
+}
+
+/// Why a member gets no place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// A member of another name has one of its URLs.
+    #[error("member {0:x} has this peer URL and another name: start with that name, or remove that member")]
+    UrlTaken(u64),
+    /// Two voters have its name.
+    #[error("the members {0:x} and {1:x} both have this name: unless one is just replacing the other, remove one")]
+    Ambiguous(u64, u64),
+}
+
+impl Membership {
+    /// The changes for a member with a new id, its name and its peer URLs.
+    pub fn step_for(&self, arrival: &Member, learners_max: u32, level: FeatureLevel) -> Result<Step, Conflict> {
+        // A member that was added by hand has no name until it has run.
+        let is_predecessor =
+            |member: &&Member| member.name == arrival.name || member.name.is_empty() && share_url(member, arrival);
+        if let Some(other) = self.iter().find(|member| !is_predecessor(member) && share_url(member, arrival)) {
+            return Err(Conflict::UrlTaken(other.id));
+        }
+        let (learners, voters): (Vec<&Member>, Vec<&Member>) =
+            self.iter().filter(is_predecessor).partition(|member| member.is_learner);
+        let predecessors = learners.iter().chain(&voters).map(|member| member.id).collect();
+
+        // A learner is of an earlier attempt, or one that an operator keeps. Its successor gets the same future.
+        let future = learners.first().map_or(Some(0), |learner| self.auto_promoted.get(&learner.id).copied());
+        let mut changes: Vec<MemberChange> = learners.into_iter().map(removal).collect();
+        let mut addition = MemberChange {
+            member: Some(Member { is_learner: true, ..arrival.clone() }),
+            action: Action::Add as i32,
+            learners_max,
+            auto_promote: future.is_some() || !voters.is_empty(),
+            replaces: future.unwrap_or(0),
+            rejoins: false,
+        };
+
+        match voters[..] {
+            [] => {}
+            [voter] if level >= FeatureLevel::V0_3 => (addition.replaces, addition.rejoins) = (voter.id, true),
+            // Earlier releases let no two members have one URL, and the level cannot rise while the voter is away.
+            [voter] if share_url(voter, arrival) => changes.push(removal(voter)),
+            [voter] => addition.replaces = voter.id,
+            [one, other, ..] => return Err(Conflict::Ambiguous(one.id, other.id)),
+        }
+        changes.push(addition);
+        Ok(Step { predecessors, changes })
+    }
+
+    /// The removals of attempts to rejoin that were given up: the learner is silent, and the voter of its name answers again. Such a
+    /// learner would keep every other one out.
+    pub fn abandoned(&self, answers: impl Fn(u64) -> bool) -> Vec<MemberChange> {
+        let is_back = |learner: u64| self.auto_promoted.get(&learner).is_some_and(|&voter| answers(voter));
+        let is_abandoned = |member: &&Member| self.is_rejoining(member.id) && !answers(member.id) && is_back(member.id);
+        self.iter().filter(is_abandoned).map(removal).collect()
+    }
+}
+
+fn removal(member: &Member) -> MemberChange {
+    let member = Some(Member { id: member.id, ..Member::default() });
+    MemberChange { member, action: Action::Remove as i32, ..MemberChange::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::{Checkpoint, ConfState};
+
+    fn member(id: u64, name: &str, url: &str) -> Member {
+        Member { id, name: name.to_owned(), peer_ur_ls: vec![url.to_owned()], ..Member::default() }
+    }
+
+    fn three() -> Membership {
+        Membership::new([member(1, "a", "A"), member(2, "b", "B"), member(3, "c", "C")])
+    }
+
+    #[test]
+    fn only_a_silent_learner_whose_voter_is_back_is_abandoned() {
+        let mut table = three();
+        table.members.insert(4, Member { is_learner: true, ..member(4, "c", "C") });
+        table.auto_promoted.insert(4, 3);
+        assert_eq!(table.abandoned(|id| id != 4), [], "an operator has ordered this replacement");
+
+        table.rejoining.insert(4);
+        assert_eq!(table.abandoned(|id| id != 4), [removal(&member(4, "", ""))]);
+        assert_eq!(table.abandoned(|id| id < 3), []);
+        assert_eq!(table.abandoned(|_| true), []);
+    }
+
+    /// Each change as its action, its member, the voter that it replaces, and whether it rejoins.
+    fn changes(table: &Membership, arrival: &Member, level: FeatureLevel) -> Vec<(Action, u64, u64, bool)> {
+        let changes = table.step_for(arrival, 1, level).unwrap().changes;
+        changes
+            .iter()
+            .map(|change| (change.action(), change.member.as_ref().unwrap().id, change.replaces, change.rejoins))
+            .collect()
+    }
+
+    #[test]
+    fn a_known_name_replaces_its_voter_and_a_new_one_is_added() {
+        let newest = FeatureLevel::NEWEST;
+        assert_eq!(changes(&three(), &member(9, "b", "B"), newest), [(Action::Add, 9, 2, true)]);
+        assert_eq!(changes(&three(), &member(9, "b", "X"), newest), [(Action::Add, 9, 2, true)]);
+        assert_eq!(changes(&three(), &member(9, "x", "X"), newest), [(Action::Add, 9, 0, false)]);
+        assert_eq!(three().step_for(&member(9, "x", "B"), 1, newest), Err(Conflict::UrlTaken(2)));
+        assert_eq!(three().step_for(&member(9, "a", "B"), 1, newest), Err(Conflict::UrlTaken(2)));
+    }
+
+    #[test]
+    fn below_the_level_a_voter_with_the_same_url_goes_first() {
+        let base = FeatureLevel::BASE;
+        assert_eq!(
+            changes(&three(), &member(9, "b", "B"), base),
+            [(Action::Remove, 2, 0, false), (Action::Add, 9, 0, false)]
+        );
+        assert_eq!(changes(&three(), &member(9, "b", "X"), base), [(Action::Add, 9, 2, false)]);
+    }
+
+    #[test]
+    fn a_second_attempt_removes_the_learner_of_the_first_also_after_a_restart() {
+        let mut table = three();
+        let first = table.step_for(&member(8, "b", "B"), 1, FeatureLevel::NEWEST).unwrap().changes.remove(0);
+        assert_eq!(
+            table.check(&MemberChange { rejoins: false, ..first.clone() }),
+            Err(crate::error::Error::PeerUrlExists)
+        );
+        assert_eq!(table.check(&first), Ok(()));
+        table.apply(Some(&first), &ConfState { voters: vec![1, 2, 3], learners: vec![8], ..ConfState::default() });
+
+        let mut checkpoint = Checkpoint::default();
+        table.save(&mut checkpoint);
+        let table = Membership::load(&checkpoint);
+        assert!(table.is_rejoining(8));
+        assert_eq!(
+            changes(&table, &member(9, "b", "B"), FeatureLevel::NEWEST),
+            [(Action::Remove, 8, 0, false), (Action::Add, 9, 2, true)]
+        );
+    }
+
+    #[test]
+    fn a_learner_that_an_operator_keeps_stays_one() {
+        let table = Membership::new([member(1, "a", "A"), Member { is_learner: true, ..member(2, "b", "B") }]);
+        let step = table.step_for(&member(9, "b", "B"), 1, FeatureLevel::NEWEST).unwrap();
+        assert_eq!((step.predecessors, step.changes[1].auto_promote), (vec![2], false));
+    }
+}

@@ -1,0 +1,10 @@
+//! The replicated tables beside the keys: leases, members, versions, the quota, and the states of backup and integrity checks.
+
+pub mod backup;
+pub mod downgrade;
+pub mod feature_level;
+pub(crate) mod integrity;
+pub mod lease;
+pub mod members;
+pub mod quota;
+pub mod times;

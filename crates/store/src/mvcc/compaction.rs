@@ -1,0 +1,232 @@
+//! The background work of compaction, done in bounded steps.
+//!
+//! Applying a compaction command only makes the store refuse reads below its revision. The rest happens here, for one
+//! command at a time: hash the versions up to that revision, prune the unreachable versions from the index and mark
+//! their records dead. When no command is waiting, segments are rewritten to free the space.
+//!
+//! Pruning never runs during a rewrite, so a record is never pruned while it moves from one segment to another.
+
+use crate::error::DiskError;
+use crate::kv::revision::Revision;
+use crate::mvcc::compaction_hashes::HashKv;
+use crate::mvcc::hash::HashRun;
+use crate::mvcc::state::Core;
+use crate::storage::key_index::{Spent, Version};
+use crate::storage::revlog::{Location, RevLog};
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::mem;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+
+/// The bytes of a step's budget that pruning one key uses.
+const KEY_COST_BYTES: usize = 256;
+/// The bytes of a step's budget that marking one record dead uses. Marking has its own limit, because one key may have
+/// millions of versions.
+const DEATH_COST_BYTES: usize = 128;
+/// The most waiting compactions that get a hash. If more are waiting, the oldest ones skip hashing.
+const HASHES_MAX: usize = 16;
+
+/// The pending work of one compaction command.
+struct Job {
+    /// The compact revision before this compaction; -1 if there was none.
+    previous: i64,
+    revision: i64,
+    /// Whether to compute a hash before pruning.
+    hash: bool,
+}
+
+enum Stage {
+    Hashing(Box<HashRun>),
+    Pruning(Pruning),
+}
+
+/// Progress of removing unreachable versions from the index.
+#[derive(Default)]
+struct Pruning {
+    /// The last key that was visited; the next step continues after it.
+    after: Option<Vec<u8>>,
+    is_at_end: bool,
+    /// Records that were pruned from the index but are not yet marked dead.
+    ///
+    /// The records of each key are marked oldest first, because a checkpoint may be written between two steps. If a
+    /// deletion were dead before the put that it deleted, a restart would bring the key back. A crash may lose this
+    /// queue; the versions are then pruned again after the restart.
+    dead: VecDeque<Location>,
+}
+
+/// The queue of compactions and the progress of the current one.
+#[derive(Default)]
+pub(crate) struct Compaction {
+    jobs: VecDeque<Job>,
+    stage: Option<Stage>,
+    /// Whether segments may be worth rewriting.
+    rewrite: bool,
+    /// Whether a defragmentation was requested. It starts after all jobs have marked their records dead.
+    is_thorough: bool,
+    /// Memory of pruned versions that has not been freed yet.
+    pub(crate) spent: Spent,
+}
+
+impl Compaction {
+    /// Creates the state for a store that was just opened or installed. Pruning up to `compact_revision` is repeated,
+    /// because the checkpoint may have been written before it finished.
+    pub(crate) fn resume(compact_revision: i64) -> Self {
+        let mut jobs = VecDeque::new();
+        if compact_revision > 0 {
+            jobs.push_back(Job { previous: compact_revision, revision: compact_revision, hash: false });
+        }
+        Self { jobs, rewrite: true, ..Self::default() }
+    }
+
+    /// Queues the background work of an applied compaction command.
+    pub(crate) fn add(&mut self, previous: i64, revision: i64) {
+        self.jobs.push_back(Job { previous, revision, hash: true });
+        let surplus = self.jobs.len().saturating_sub(HASHES_MAX);
+        for job in self.jobs.iter_mut().take(surplus) {
+            job.hash = false;
+        }
+    }
+
+    /// Makes the next steps check for segments that need rewriting.
+    pub(crate) fn look_for_files(&mut self) {
+        self.rewrite = true;
+    }
+
+    /// Requests that dead space be reclaimed even in segments that are mostly live.
+    pub(crate) fn defragment(&mut self) {
+        self.is_thorough = true;
+    }
+
+    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
+    pub(crate) fn step(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
+        if !log.is_rewriting()
+            && let Some(job) = self.jobs.front()
+        {
+            let stage = self.stage.take().unwrap_or_else(|| begin(core, job));
+            self.stage = match stage {
+                Stage::Hashing(mut run) if job.hash => match run.step(core, bytes_max) {
+                    Ok(None) => Some(Stage::Hashing(run)),
+                    Ok(Some(hash)) => {
+                        let compact_revision = job.previous;
+                        let hash_revision = job.revision;
+                        let hash = HashKv { hash, compact_revision, hash_revision, revision: hash_revision };
+                        core.compaction_hashes.lock().keep(hash);
+                        Some(Stage::Pruning(Pruning::default()))
+                    }
+                    // Continue without a hash. `HashRun::step` has already reported a broken record to `Core`.
+                    Err(_) => Some(Stage::Pruning(Pruning::default())),
+                },
+                Stage::Hashing(_) => Some(Stage::Pruning(Pruning::default())),
+                Stage::Pruning(pruning) => {
+                    prune(core, log, &mut self.spent, job.revision, pruning, bytes_max).map(Stage::Pruning)
+                }
+            };
+
+            if self.stage.is_none() {
+                core.compacted_revision.store(job.revision, Release);
+                self.jobs.pop_front();
+                self.rewrite = true;
+            }
+            return Ok(true);
+        }
+
+        if self.jobs.is_empty() && mem::take(&mut self.is_thorough) {
+            log.defragment();
+            self.rewrite = true;
+        }
+        if self.rewrite {
+            self.rewrite = match rewrite(core, log, bytes_max) {
+                // The files stay as they are until the record is repaired.
+                Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => {
+                    core.broken(&error);
+                    false
+                }
+                more => more?,
+            };
+        }
+
+        // A compaction or a defragmentation may have been queued during the rewrite.
+        let can_begin = !log.is_rewriting() && (!self.jobs.is_empty() || self.is_thorough);
+        Ok(self.rewrite || can_begin)
+    }
+}
+
+fn begin(core: &Core, job: &Job) -> Stage {
+    if !job.hash {
+        return Stage::Pruning(Pruning::default());
+    }
+    let state = core.state.read();
+    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, true)))
+}
+
+/// Does one step of pruning: removes the unreachable versions of some keys from the index, and marks some of their
+/// records dead. Returns `None` when pruning is complete.
+fn prune(
+    core: &Core,
+    log: &mut RevLog,
+    spent: &mut Spent,
+    revision: i64,
+    mut pruning: Pruning,
+    bytes_max: usize,
+) -> Option<Pruning> {
+    debug_assert!(!log.is_rewriting(), "pruning must not run during a rewrite");
+
+    let Pruning { after, is_at_end, dead } = &mut pruning;
+    let keys_max = (bytes_max / KEY_COST_BYTES).max(1);
+    let deaths_max = (bytes_max / DEATH_COST_BYTES).max(1);
+
+    if dead.is_empty() && !*is_at_end {
+        let mut state = core.state.write();
+        *after =
+            state.index.prune(after.as_deref(), keys_max, revision, &mut |location| dead.push_back(location), spent);
+        *is_at_end = after.is_none();
+        core.counters.versions_compacted.fetch_add(dead.len() as u64, Relaxed);
+    }
+
+    for location in dead.drain(..deaths_max.min(dead.len())) {
+        log.mark_dead(location);
+    }
+    (!*is_at_end || !dead.is_empty()).then_some(pruning)
+}
+
+/// A record that a rewrite has copied to a new segment.
+struct MovedRecord {
+    key: Bytes,
+    revision: Revision,
+    from: Location,
+    to: Location,
+}
+
+/// Does one step of rewriting segments, and points the index at the moved records. Returns whether there is more to do.
+fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
+    let mut moved = Vec::new();
+    let more = log.rewrite_step(
+        bytes_max,
+        &mut |key, revision, location| {
+            let state = core.state.read();
+            let versions = state.index.get(key);
+            let place = versions.binary_search_by_key(&revision, Version::revision);
+            place.is_ok_and(|place| versions[place].location == location)
+        },
+        &mut |key, revision, from, to| moved.push(MovedRecord { key: Bytes::copy_from_slice(key), revision, from, to }),
+    )?;
+
+    // Publish the new locations and the view that contains them under one lock.
+    let view = log.view();
+    let mut orphans = Vec::new();
+    {
+        let mut state = core.state.write();
+        for MovedRecord { key, revision, from, to } in &moved {
+            if !state.index.relocate(key, revision.main, revision.sub as u32, *from, *to) {
+                orphans.push(*to);
+            }
+        }
+        state.view = view;
+    }
+
+    // The index does not refer to these copies, so they are dead.
+    for location in orphans {
+        log.mark_dead(location);
+    }
+    Ok(more)
+}

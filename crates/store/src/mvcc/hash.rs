@@ -1,0 +1,206 @@
+//! HashKV: etcd's own number over the history, so that two servers that lived through the same can be proven equal.
+//!
+//! CRC-32C over the bytes `key`, then, in revision order, each record's revision in etcd's 17- or 18-byte form and its
+//! encoded key-value. Records above the asked revision are left out; of those at or below the compact revision only what
+//! a compaction at the asked revision would keep counts (when that would keep anything at all), and a deletion exactly
+//! at the compact revision never does. The empty record that etcd's `--bump-revision` leaves counts like a key that exists.
+//!
+//! Like etcd, every compaction hashes the history up to its revision before it forgets anything, and the newest ten of
+//! these hashes are what HashKV answers at those revisions: members compare them while they compact at different times.
+
+use crate::error::Error;
+use crate::kv::encode::key_of;
+use crate::kv::range::{KeyRange, RangeEnd};
+use crate::kv::revision::Revision;
+use crate::mvcc::compaction_hashes::HashKv;
+use crate::mvcc::state::{Core, State, visible};
+use crate::storage::revlog::{Record, Records};
+use bytes::Bytes;
+use std::ops::ControlFlow;
+
+/// Records at or below the compact revision that are judged under one hold of the lock.
+const RECORDS_PER_TURN: usize = 1_024;
+/// What looking at one key counts for in a step's budget, bytes.
+const KEY_COST_BYTES: usize = 64;
+/// Bytes between two looks at whether compaction overtook the run.
+const BYTES_PER_TURN: usize = 1 << 20;
+/// How often HashKV begins again when compaction overtakes it.
+const RUNS_MAX: usize = 8;
+
+/// One hashing of the history, in pieces.
+pub(crate) struct HashRun {
+    scan: Records,
+    sum: u32,
+    /// The revision hashed.
+    revision: i64,
+    /// The compact revision that counts.
+    compact_revision: i64,
+    /// Of records at or below the compact revision those count that are visible here.
+    reference: i64,
+    /// While it is not known whether a compaction at `revision` keeps anything.
+    search: Option<Search>,
+    old: Vec<Record>,
+    /// The revision of etcd's empty record, until it is in the sum.
+    bump_marker: Option<i64>,
+}
+
+/// Looks for something that a compaction keeps: a key that exists at its revision or, where `deletions` count, was
+/// deleted exactly there. Most keys may be dead, so it goes in steps.
+struct Search {
+    deletions: bool,
+    /// The first key not looked at.
+    next: Bytes,
+}
+
+impl Search {
+    /// Looks at so many keys; `None`: it is not known yet. Later changes don't matter: they have higher revisions.
+    fn step(&mut self, state: &State, revision: i64, keys_max: usize) -> Option<bool> {
+        let (mut left, mut any) = (keys_max.max(1), false);
+        let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
+        state.index.walk(&range, &mut |key, versions| {
+            let before = &versions[..versions.partition_point(|version| version.main <= revision)];
+            any = before
+                .last()
+                .is_some_and(|version| !version.is_deletion() || (self.deletions && version.main == revision));
+            left -= 1;
+            if any || left > 0 {
+                return if any { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+            }
+            self.next = [key, &[0]].concat().into();
+            ControlFlow::Break(())
+        });
+        (any || left > 0).then_some(any)
+    }
+}
+
+impl HashRun {
+    /// Hashes up to `revision` as if the history were compacted at `compact_revision` last. `deletions`: whether a
+    /// compaction at `revision` keeps a deletion that happened exactly there.
+    pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
+        // What a compaction keeps matters only for records that an earlier one judged.
+        let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
+        let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
+        let is_known = compact_revision <= 0 || keeps_any;
+        Self {
+            scan: state.view.scan(0),
+            sum: crc32c::crc32c(b"key"),
+            revision,
+            compact_revision,
+            reference: revision,
+            search: (!is_known).then(|| Search { deletions, next: Bytes::new() }),
+            old: Vec::new(),
+            bump_marker,
+        }
+    }
+
+    /// Hashes on for about `bytes_max`; the sum at the end.
+    pub(crate) fn step(&mut self, core: &Core, bytes_max: usize) -> Result<Option<u32>, Error> {
+        if let Some(search) = &mut self.search {
+            if let Some(keeps_any) = search.step(&core.state.read(), self.revision, bytes_max / KEY_COST_BYTES) {
+                self.reference = if keeps_any { self.revision } else { self.compact_revision };
+                self.search = None;
+            }
+            return Ok(None);
+        }
+        let mut budget = bytes_max.max(1);
+        while budget > 0 {
+            let Some(record) = self.scan.next() else {
+                return self.finish(core);
+            };
+            let record = record.map_err(|error| core.broken(&error))?;
+            if record.revision.main > self.revision {
+                return self.finish(core);
+            }
+            budget = budget.saturating_sub(record.key_value.len() + 64);
+            if record.revision.main <= self.compact_revision {
+                self.old.push(record);
+                if self.old.len() == RECORDS_PER_TURN {
+                    self.add_kept(core);
+                }
+            } else {
+                self.add_kept(core);
+                self.add(&record);
+            }
+        }
+        Ok(None)
+    }
+
+    fn finish(&mut self, core: &Core) -> Result<Option<u32>, Error> {
+        self.add_kept(core);
+        self.add_marker_before(i64::MAX);
+        Ok(Some(self.sum))
+    }
+
+    fn add_marker_before(&mut self, revision: i64) {
+        if let Some(main) = self.bump_marker.take_if(|marker| *marker < revision) {
+            let (key, length) = Revision { main, sub: 0 }.bucket_key(false);
+            self.sum = crc32c::crc32c_append(self.sum, &key[..length]);
+        }
+    }
+
+    fn add(&mut self, record: &Record) {
+        self.add_marker_before(record.revision.main);
+        let (key, length) = record.revision.bucket_key(record.deletion);
+        self.sum = crc32c::crc32c_append(crc32c::crc32c_append(self.sum, &key[..length]), &record.key_value);
+    }
+
+    /// Adds those of `old` that count.
+    fn add_kept(&mut self, core: &Core) {
+        if self.old.is_empty() {
+            return;
+        }
+        let old = std::mem::take(&mut self.old);
+        let state = core.state.read();
+        for record in &old {
+            // A deletion is kept by a compaction only exactly at its revision, and then left out.
+            let kept = !record.deletion
+                && visible(state.index.get(key_of(&record.key_value)), self.reference)
+                    .is_some_and(|version| version.revision() == record.revision);
+            if kept {
+                self.add(record);
+            }
+        }
+        drop(state);
+        self.old = old;
+        self.old.clear();
+    }
+}
+
+/// Answers HashKV. A negative revision hashes nothing, as in etcd. A run that compaction overtakes begins again.
+pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
+    for _ in 0..RUNS_MAX {
+        if let Some(answer) = hash_once(core, asked)? {
+            return Ok(answer);
+        }
+    }
+    Err(Error::Compacted)
+}
+
+/// `None`: overtaken by a compaction.
+fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
+    let kept = core.compaction_hashes.lock().at(asked);
+    let (mut run, revision, compact_revision, current) = {
+        let state = core.state.read();
+        if let Some(kept) = kept {
+            return Ok(Some(HashKv { revision: state.revision, ..kept }));
+        }
+        if asked > 0 && asked < state.compact_revision {
+            return Err(Error::Compacted);
+        }
+        if asked > state.revision {
+            return Err(Error::FutureRevision);
+        }
+        let revision = if asked == 0 { state.revision } else { asked };
+        let run = HashRun::new(&state, revision, state.compact_revision, false);
+        (run, revision, state.compact_revision, state.revision)
+    };
+    loop {
+        let sum = run.step(core, BYTES_PER_TURN)?;
+        if compact_revision < core.state.read().compact_revision {
+            return Ok(None);
+        }
+        if let Some(hash) = sum {
+            return Ok(Some(HashKv { hash, compact_revision, hash_revision: revision, revision: current }));
+        }
+    }
+}

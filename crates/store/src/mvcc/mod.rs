@@ -1,0 +1,8 @@
+//! The state in memory, and the work that reads its history: scans of ranges, hashes, compaction and scrubbing.
+
+pub(crate) mod compaction;
+pub mod compaction_hashes;
+pub(crate) mod hash;
+pub mod scan;
+pub mod scrub;
+pub(crate) mod state;

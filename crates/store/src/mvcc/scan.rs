@@ -1,0 +1,400 @@
+//! Serves range requests: finds, filters and sorts the keys.
+//!
+//! A long range works in turns, and releases the lock every few thousand keys. Its result is still consistent, because
+//! the index keeps the versions of the revision being read (MVCC). Compaction can overtake the range, that is, compact
+//! this revision between two turns. The range then restarts at the newest revision, or fails with `Error::Compacted` if
+//! the request named a revision.
+
+mod items;
+
+pub use items::{KeptFiles, RangeItems};
+
+use crate::error::Error;
+use crate::kv::encode::TAG_RANGE_KVS;
+use crate::kv::range::KeyRange;
+use crate::kv::tie_order;
+use crate::mvcc::state::{Core, State, decode_key_value};
+use crate::storage::key_index::Version;
+use crate::storage::revlog::{Location, SegmentSet};
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// The most attempts of a read that names no revision and that compaction keeps overtaking.
+pub(crate) const RESTARTS_MAX: usize = 8;
+
+/// The most bytes of memory that one read may hold for record locations and for the keys of a keys-only reply.
+pub const HELD_BYTES_MAX: usize = 384 << 20;
+/// The most bytes of values that one read may sort.
+const SORTED_BYTES_MAX: u64 = 256 << 20;
+/// The bytes of memory that a hit needs in a sort by value, in addition to its record. Reading the hit counts as eight
+/// times this much work.
+const VALUED_HIT_BYTES: usize = 128;
+/// The work of sorting one hit.
+const SORT_WORK: usize = 384;
+/// The most work of a short range, about 2 ms. A range with more work becomes a [`LongRange`].
+pub const SHORT_WORK_MAX: u64 = 8 << 20;
+
+/// The reply to a range request. Its key-values are still on disk.
+#[derive(Clone, Debug)]
+pub struct RangeReply {
+    /// The store's revision at the time of the read, for the response header.
+    pub revision: i64,
+    /// Number of keys in the range, regardless of the limit.
+    pub count: i64,
+    /// Whether the limit left out any keys.
+    pub more: bool,
+    /// The key-values of the reply.
+    pub items: RangeItems,
+    /// The work that was spent to find and sort the keys.
+    pub work: u64,
+}
+
+/// The result of trying a range on a thread that also serves other requests.
+pub enum Ranged {
+    /// The range was short and is complete.
+    Done(RangeReply),
+    /// The range is long, and the caller should run it on another thread.
+    Long(LongRange),
+}
+
+/// A range that takes too long for a thread that also serves other requests.
+pub struct LongRange {
+    core: Arc<Core>,
+    request: RangeRequest,
+    /// The revision of the enclosing transaction, if there is one.
+    current: Option<i64>,
+}
+
+impl LongRange {
+    /// Returns whether the range holds keys or values in memory, which take far more space than record locations.
+    pub fn holds_contents(&self) -> bool {
+        self.request.keys_only || Plan::new(&self.request).sorts_values()
+    }
+
+    /// Runs the range to its end. Returns `None` if the revision of the enclosing transaction was compacted, so that
+    /// the transaction must restart.
+    pub fn run(self) -> Result<Option<RangeReply>, Error> {
+        for _ in 0..RESTARTS_MAX {
+            match in_turns(&self.core, &self.request, self.current, u64::MAX) {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Overtaken) if self.current.is_some() => return Ok(None),
+                Err(Stop::Overtaken | Stop::Long) => {}
+            }
+        }
+        Err(Error::Compacted)
+    }
+}
+
+/// The reason why a range ended without a reply.
+enum Stop {
+    Failed(Error),
+    /// The request named no revision, and the revision being read was compacted.
+    Overtaken,
+    /// The range exceeded its work limit.
+    Long,
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// The execution plan of a range request.
+pub(crate) struct Plan<'a> {
+    request: &'a RangeRequest,
+    pub(crate) keys: KeyRange,
+    /// The most keys to gather; 0 means no limit.
+    pub(crate) gather_max: usize,
+    /// Whether the keys are filtered or returned in another order than ascending by key. If so, the limit is applied
+    /// only after all gathered keys are sorted.
+    pub(crate) is_sorted: bool,
+}
+
+/// A key that passed the filters and waits to be sorted.
+struct Hit {
+    /// The sort key in a sort by version or revision; otherwise 0.
+    rank: i64,
+    /// Index of the hit's view in [`Gathered::views`]. A location is valid only in the view of the turn that found it.
+    view: u32,
+    location: Location,
+    /// The bytes in [`Gathered::keys`] that hold the hit's keys-only encoding.
+    shown: Range<usize>,
+}
+
+/// The keys that a walk found.
+struct Gathered {
+    items: RangeItems,
+    hits: Vec<Hit>,
+    views: Vec<Arc<SegmentSet>>,
+    /// Encoded key-values without values.
+    keys: Vec<u8>,
+    count: usize,
+    more: bool,
+    work: u64,
+}
+
+impl Gathered {
+    fn new(core: &Arc<Core>) -> Self {
+        let items = RangeItems::empty(core, TAG_RANGE_KVS);
+        Self { items, hits: Vec::new(), views: Vec::new(), keys: Vec::new(), count: 0, more: false, work: 0 }
+    }
+
+    /// Returns the bytes of memory in use. `keys` counts twice, because it is copied into `items` after the sort.
+    fn held_bytes(&self) -> usize {
+        self.items.held_bytes() + self.hits.len() * size_of::<Hit>() + 2 * self.keys.len()
+    }
+
+    /// Builds the reply. `count` is the number of keys in the whole range, or `None` if all of them were gathered.
+    fn into_reply(self, revision: i64, count: Option<i64>) -> RangeReply {
+        let count = count.unwrap_or(self.count as i64);
+        RangeReply { revision, count, more: self.more, items: self.items, work: self.work }
+    }
+}
+
+impl<'a> Plan<'a> {
+    pub(crate) fn new(request: &'a RangeRequest) -> Self {
+        let by_key = request.sort_target == SortTarget::Key as i32;
+        let unordered = request.sort_order == SortOrder::None as i32;
+        let key_order = by_key && (unordered || request.sort_order == SortOrder::Ascend as i32);
+        let filtered = request.min_mod_revision != 0
+            || request.max_mod_revision != 0
+            || request.min_create_revision != 0
+            || request.max_create_revision != 0;
+
+        let limit = usize::try_from(request.limit).unwrap_or(0);
+        let gather_max = if filtered || !(key_order || unordered) {
+            0
+        } else if key_order || limit == 0 {
+            limit
+        } else {
+            // As in etcd, a request with a sort target but no sort order fetches `limit + 1` keys, sorts only those,
+            // and returns the first `limit`.
+            limit.saturating_add(1)
+        };
+
+        let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
+        Self { request, keys, gather_max, is_sorted: !key_order || filtered }
+    }
+
+    pub(crate) fn sorts_values(&self) -> bool {
+        self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
+    }
+
+    /// Gathers keys for one turn, from the start of `keys`. Returns the key at which the next turn begins, or `None` if
+    /// the walk has ended.
+    fn gather(&self, state: &State, keys: &KeyRange, revision: i64, gathered: &mut Gathered) -> Option<Bytes> {
+        let mut work = gathered.work;
+        let resume = state.walk_turn(keys, revision, &mut work, |key, version| {
+            if self.gather_max > 0 && gathered.count == self.gather_max {
+                gathered.more = true;
+                return ControlFlow::Break(());
+            }
+            gathered.count += 1;
+
+            if self.is_sorted {
+                self.note_hit(gathered, &state.view, key, version);
+            } else if self.request.keys_only {
+                self.put_without_value(&mut gathered.keys, key, version);
+                gathered.items.push_ready(&gathered.keys);
+                gathered.keys.clear();
+            } else {
+                gathered.items.push_stored(&state.view, version.location);
+            }
+            ControlFlow::Continue(())
+        });
+        gathered.work = work;
+        resume
+    }
+
+    /// Adds a key to the hits if it passes the revision filters. As in etcd, filters apply before the limit and do not
+    /// change the count.
+    fn note_hit(&self, gathered: &mut Gathered, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
+        let request = self.request;
+        let passes = (request.max_mod_revision == 0 || version.main <= request.max_mod_revision)
+            && (request.min_mod_revision == 0 || version.main >= request.min_mod_revision)
+            && (request.max_create_revision == 0 || version.create_revision <= request.max_create_revision)
+            && (request.min_create_revision == 0 || version.create_revision >= request.min_create_revision);
+        if !passes {
+            return;
+        }
+
+        if !gathered.views.last().is_some_and(|last| Arc::ptr_eq(last, view)) {
+            gathered.views.push(view.clone());
+        }
+        let shown_from = gathered.keys.len();
+        if request.keys_only {
+            self.put_without_value(&mut gathered.keys, key, version);
+        }
+        let rank = match SortTarget::try_from(request.sort_target) {
+            Ok(SortTarget::Version) => version.version,
+            Ok(SortTarget::Create) => version.create_revision,
+            Ok(SortTarget::Mod) => version.main,
+            _ => 0,
+        };
+        let view = gathered.views.len() as u32 - 1;
+        let shown = shown_from..gathered.keys.len();
+        gathered.hits.push(Hit { rank, view, location: version.location, shown });
+    }
+
+    /// Appends a key-value without its value, for a keys-only reply. As in etcd, the lease is included only in a sort
+    /// by value.
+    fn put_without_value(&self, out: &mut Vec<u8>, key: &[u8], version: &Version) {
+        let lease = if self.sorts_values() { version.lease } else { 0 };
+        Version { lease, ..*version }.put_key_value(out, key, &[]);
+    }
+
+    /// Returns the total length of the records that the sort has to read.
+    fn sorted_bytes(&self, gathered: &Gathered) -> u64 {
+        let lengths = gathered.hits.iter().map(|hit| u64::from(hit.location.length));
+        if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }
+    }
+
+    /// Sorts the hits, and moves those within the limit to the reply's items.
+    fn sort(&self, gathered: &mut Gathered) -> Result<(), Error> {
+        let mut hits = std::mem::take(&mut gathered.hits);
+        let descending = self.request.sort_order == SortOrder::Descend as i32;
+        match SortTarget::try_from(self.request.sort_target) {
+            Ok(SortTarget::Key) if descending => hits.reverse(),
+            Ok(SortTarget::Version | SortTarget::Create | SortTarget::Mod) => {
+                tie_order::sort_by(&mut hits, descending, &|left, right| left.rank.cmp(&right.rank));
+            }
+            Ok(SortTarget::Value) if hits.len() > 1 => {
+                let mut valued = Vec::with_capacity(hits.len());
+                for hit in hits {
+                    let record = gathered.views[hit.view as usize].read(hit.location);
+                    let record = record.map_err(|error| gathered.items.core.broken(&error))?;
+                    valued.push((decode_key_value(record.key_value)?.value, hit));
+                }
+                tie_order::sort_by(&mut valued, descending, &|left, right| left.0.cmp(&right.0));
+                hits = valued.into_iter().map(|(_, hit)| hit).collect();
+            }
+            _ => {}
+        }
+
+        let limit = usize::try_from(self.request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX);
+        gathered.more = hits.len() > limit;
+        for hit in hits.into_iter().take(limit) {
+            if self.request.keys_only {
+                gathered.items.push_ready(&gathered.keys[hit.shown]);
+            } else {
+                gathered.items.push_stored(&gathered.views[hit.view as usize], hit.location);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Serves a range while the caller holds the lock. `current` is the newest revision that the range may see. Work and
+/// memory are not limited here, because a command must not fail halfway; [`crate::apply::cost`] checks a command before it
+/// runs.
+pub(crate) fn range_in(
+    core: &Arc<Core>,
+    state: &State,
+    request: &RangeRequest,
+    current: i64,
+) -> Result<RangeReply, Error> {
+    let revision = state.read_revision(request.revision, current)?;
+    let plan = Plan::new(request);
+    let mut gathered = Gathered::new(core);
+
+    if !request.count_only {
+        let mut resume = plan.gather(state, &plan.keys, revision, &mut gathered);
+        while let Some(start) = resume {
+            resume = plan.gather(state, &KeyRange { start, ..plan.keys.clone() }, revision, &mut gathered);
+        }
+    }
+    let count = (request.count_only || gathered.more).then(|| state.count(&plan.keys, revision));
+
+    if plan.is_sorted {
+        plan.sort(&mut gathered)?;
+    }
+    Ok(gathered.into_reply(current, count))
+}
+
+/// Serves a validated range if it is short, and otherwise returns it as a `LongRange`. `current` is the revision of the
+/// enclosing transaction, if there is one.
+pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<Ranged, Error> {
+    core.counters.ranges.fetch_add(1, Relaxed);
+    match in_turns(core, request, current, SHORT_WORK_MAX) {
+        Ok(reply) => Ok(Ranged::Done(reply)),
+        Err(Stop::Failed(error)) => Err(error),
+        Err(Stop::Long | Stop::Overtaken) => {
+            Ok(Ranged::Long(LongRange { core: core.clone(), request: request.clone(), current }))
+        }
+    }
+}
+
+/// Serves a range, and releases the lock between turns. Gives up with `Stop::Long` when the work exceeds `work_max`.
+fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
+    let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
+    let mut state = core.state.read();
+    let current = current.unwrap_or(state.revision);
+    if request.revision <= 0 && current < state.compact_revision {
+        return Err(Stop::Overtaken);
+    }
+    if request.range_end.is_empty() {
+        return Ok(range_in(core, &state, request, current)?);
+    }
+
+    let revision = state.read_revision(request.revision, current)?;
+    let plan = Plan::new(request);
+    let mut gathered = Gathered::new(core);
+    let mut keys = plan.keys.clone();
+    // `Some` while the walk only counts keys: from the start for `count_only`, and otherwise once the limit is reached.
+    let mut counting = request.count_only.then_some(0i64);
+    loop {
+        let resume = match &mut counting {
+            Some(count) if revision == state.revision => {
+                *count = state.count(&plan.keys, revision);
+                None
+            }
+            Some(count) => state.walk_turn(&keys, revision, &mut gathered.work, |_, _| {
+                *count += 1;
+                ControlFlow::Continue(())
+            }),
+            None => plan.gather(&state, &keys, revision, &mut gathered),
+        };
+        if gathered.more && counting.is_none() {
+            // As in etcd, the count covers the whole range regardless of the limit, so counting restarts at the first
+            // key.
+            counting = Some(0);
+            keys = plan.keys.clone();
+            continue;
+        }
+        let Some(start) = resume else { break };
+        keys.start = start;
+
+        drop(state);
+        if gathered.held_bytes() > HELD_BYTES_MAX {
+            return Err(Error::AnswerTooLarge.into());
+        }
+        if gathered.work > work_max {
+            return Err(Stop::Long);
+        }
+        state = core.state.read();
+        if revision < state.compact_revision {
+            return Err(overtaken());
+        }
+    }
+    drop(state);
+
+    if plan.is_sorted && !request.count_only {
+        let sorted_bytes = plan.sorted_bytes(&gathered);
+        let valued_bytes = if sorted_bytes > 0 { gathered.hits.len() * VALUED_HIT_BYTES } else { 0 };
+        if sorted_bytes + valued_bytes as u64 > SORTED_BYTES_MAX {
+            return Err(Error::AnswerTooLarge.into());
+        }
+        gathered.work += sorted_bytes + 8 * valued_bytes as u64 + (gathered.hits.len() * SORT_WORK) as u64;
+        if gathered.work > work_max {
+            return Err(Stop::Long);
+        }
+        plan.sort(&mut gathered)?;
+    }
+    Ok(gathered.into_reply(current, counting))
+}

@@ -1,0 +1,353 @@
+//! The replicated state in memory, shared by one writer and many readers.
+//!
+//! The key index holds only the locations of records, and `State::view` holds the segments that contain them. Both
+//! change under the same lock, so a thread that holds the lock can read every location in the index from the view.
+
+use crate::auth::{AuthError, AuthView, Changed};
+use crate::error::{DiskError, Error};
+use crate::kv::range::KeyRange;
+use crate::meta::backup::{Backup, Boundary};
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::integrity::Round;
+use crate::meta::lease::Leases;
+use crate::meta::members::Membership;
+use crate::meta::quota::LEASE_BYTES;
+use crate::meta::times::Times;
+use crate::mvcc::compaction_hashes::CompactionHashes;
+use crate::storage::damage::Damage;
+use crate::storage::key_index::{KeyIndex, Version};
+use crate::storage::revlog::SegmentSet;
+use crate::v2;
+use bytes::Bytes;
+use parking_lot::RwLock;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::shape;
+use quorate_proto::shape::MVCCPB_KEYVALUE;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+
+/// The work that a reader does in one turn, that is, without releasing the lock. It takes about a quarter of a
+/// millisecond. [`crate::apply::cost`] explains the unit.
+pub(crate) const TURN_WORK: u64 = 1 << 20;
+
+/// The fixed work of reading a record, in addition to its length.
+pub(crate) const READ_WORK: u64 = 4 << 10;
+
+/// Returns the work of visiting a key in the index.
+pub(crate) fn key_work(key: &[u8]) -> u64 {
+    128 + key.len() as u64
+}
+
+/// Returns the work of reading a version's record.
+pub(crate) fn read_work(version: &Version) -> u64 {
+    READ_WORK + u64::from(version.location.length)
+}
+
+/// An active alarm. Alarms sort by member id, then by kind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Alarm {
+    /// The member that the alarm is about; 0 stands for the whole cluster.
+    pub(crate) member_id: u64,
+    /// An `AlarmType`, or [`crate::meta::quota::SHORTAGE`].
+    pub(crate) kind: i32,
+}
+
+impl Alarm {
+    pub(crate) fn to_proto(self) -> AlarmMember {
+        AlarmMember { member_id: self.member_id, alarm: self.kind }
+    }
+}
+
+/// The replicated state that commands change.
+pub(crate) struct State {
+    pub(crate) index: KeyIndex,
+    pub(crate) view: Arc<SegmentSet>,
+    /// The newest revision; an empty store is at 1.
+    pub(crate) revision: i64,
+    /// The revision of the latest compaction; -1 if there was none.
+    pub(crate) compact_revision: i64,
+    pub(crate) leases: Leases,
+    pub(crate) alarms: BTreeSet<Alarm>,
+    /// The subset of `alarms` that the cluster raised itself, without a client's request.
+    pub(crate) own_alarms: BTreeSet<Alarm>,
+    /// The latest round in which members compare their digests.
+    pub(crate) digest_round: Round,
+    /// Marks that map wall-clock times to revisions.
+    pub(crate) times: Times,
+    /// The replicated state of the continuous backup.
+    pub(crate) backup: Backup,
+    /// A summary of the state before the entry that is being applied; `None` between entries.
+    pub(crate) entry_begun: Option<Boundary>,
+    pub(crate) members: Membership,
+    pub(crate) feature_level: FeatureLevel,
+    pub(crate) cluster_version: String,
+    /// The version to which the cluster is being downgraded; empty if no downgrade is in progress.
+    pub(crate) downgrade_target: String,
+    /// Users and roles. Code that replaces this field must publish the new value with [`Core::set_auth`].
+    pub(crate) auth: Arc<AuthView>,
+    /// etcd's v2 keys.
+    pub(crate) v2: v2::Tree,
+    /// Running digest of all changes.
+    pub(crate) digest: u64,
+    /// See [`crate::reader::StoreReader::seed`].
+    pub(crate) seed: u64,
+    /// The revision of the empty record that etcd's `--bump-revision` left, or 0 if there is no such record. It is at
+    /// or below the compact revision.
+    pub(crate) bump_marker: i64,
+    pub(crate) applied_index: u64,
+    pub(crate) applied_term: u64,
+}
+
+/// Data that the writer shares with all readers: the locked state, and values that can be read without that lock.
+pub(crate) struct Core {
+    pub(crate) state: RwLock<State>,
+    pub(crate) applied_index: AtomicU64,
+    pub(crate) revision: AtomicI64,
+    pub(crate) feature_level: AtomicU32,
+    pub(crate) counters: Counters,
+    /// Whether a broken record was found or the store is quarantined. The member must repair or replace the store, or
+    /// stop.
+    pub(crate) corrupt: AtomicBool,
+    /// The error text of the first failure that set `corrupt`.
+    pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
+    /// Broken records that may be repaired with copies from other members.
+    pub(crate) damage: parking_lot::Mutex<Damage>,
+    /// Number of snapshots that were installed since the store was opened.
+    pub(crate) installs: AtomicU64,
+    /// Whether the state is untrusted, so that no data may be served to clients.
+    pub(crate) quarantined: AtomicBool,
+    /// The hashes that recent compactions computed.
+    pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
+    /// The revision of the latest compaction whose unreachable versions have all been removed from the index.
+    pub(crate) compacted_revision: AtomicI64,
+    /// The same users and roles as in `state`, for readers that do not need the state's lock.
+    pub(crate) auth: RwLock<Arc<AuthView>>,
+    /// Twice the auth revision, plus 1 if auth is enabled. It is an atomic because every request reads it.
+    pub(crate) auth_mark: AtomicU64,
+    /// The watchers of the v2 tree. Its lock is taken after that of `state`, never before.
+    pub(crate) v2_hub: v2::Hub,
+    /// Counters of the requests to the v2 tree.
+    pub(crate) v2_stats: v2::Stats,
+}
+
+/// Counts of operations since the process started, and the store's sizes as of the last write.
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) puts: AtomicU64,
+    /// Total size of the encoded key-values that were put.
+    pub(crate) put_bytes: AtomicU64,
+    pub(crate) deletes: AtomicU64,
+    pub(crate) txns: AtomicU64,
+    pub(crate) ranges: AtomicU64,
+    pub(crate) leases_granted: AtomicU64,
+    pub(crate) leases_revoked: AtomicU64,
+    pub(crate) leases_expired: AtomicU64,
+    pub(crate) disk_bytes: AtomicU64,
+    pub(crate) live_bytes: AtomicU64,
+    /// Whether a member is short of space ([`crate::meta::quota::SHORTAGE`]).
+    pub(crate) is_short: AtomicBool,
+    /// Size of all users and roles, in bytes.
+    pub(crate) auth_bytes: AtomicU64,
+    /// Number of versions that compactions removed.
+    pub(crate) versions_compacted: AtomicU64,
+}
+
+impl Core {
+    /// Publishes the state's users and roles to the readers.
+    pub(crate) fn set_auth(&self, auth: &Arc<AuthView>) {
+        *self.auth.write() = auth.clone();
+        self.counters.auth_bytes.store(auth.bytes(), Ordering::Relaxed);
+        self.auth_mark.store(auth_mark(auth), Ordering::Release);
+    }
+
+    /// Applies a change of users or roles, and publishes the result to the readers.
+    pub(crate) fn change_auth(&self, auth: &mut Arc<AuthView>, operation: &Operation) -> Result<Changed, AuthError> {
+        // Drop the published reference first. `Arc::make_mut` then copies all users and roles only if a reader holds
+        // them at this moment.
+        let mut shared = self.auth.write();
+        *shared = Arc::default();
+        let bytes_before = auth.bytes_named_by(operation);
+        let changed = Arc::make_mut(auth).change(operation);
+        *shared = auth.clone();
+
+        let bytes = &self.counters.auth_bytes;
+        let others = bytes.load(Ordering::Relaxed) - bytes_before;
+        bytes.store(others + auth.bytes_named_by(operation), Ordering::Relaxed);
+        self.auth_mark.store(auth_mark(auth), Ordering::Release);
+        changed
+    }
+
+    /// Marks the store as corrupt, records `error` if it is the first reason, and returns the error for the client.
+    pub(crate) fn broken(&self, error: &DiskError) -> Error {
+        let mut reason = self.corrupt_reason.lock();
+        if reason.is_none() {
+            *reason = Some(error.to_string());
+        }
+        self.corrupt.store(true, Ordering::Release);
+        Error::Corrupt
+    }
+}
+
+/// Returns the value of [`Core::auth_mark`] for these users and roles.
+pub(crate) fn auth_mark(auth: &AuthView) -> u64 {
+    auth.revision() << 1 | u64::from(auth.enabled())
+}
+
+/// A callback that gets each key of a walk with its visible version, if there is one, and returns whether to continue.
+type VisitVisible<'a> = dyn FnMut(&[u8], Option<&Version>) -> ControlFlow<()> + 'a;
+
+/// Returns the version of a key that is visible at `revision`, or `None` if the key did not exist at that revision.
+pub(crate) fn visible(versions: &[Version], revision: i64) -> Option<&Version> {
+    let newest = match versions.last() {
+        Some(last) if last.main <= revision => last,
+        _ => versions[..versions.partition_point(|version| version.main <= revision)].last()?,
+    };
+    (!newest.is_deletion()).then_some(newest)
+}
+
+impl State {
+    /// Returns the revision at which to serve a read that requests revision `asked`. `current` is the newest revision
+    /// that the read may see, and is used if `asked` is 0 or less.
+    pub(crate) fn read_revision(&self, asked: i64, current: i64) -> Result<i64, Error> {
+        if asked > current {
+            return Err(Error::FutureRevision);
+        }
+        let revision = if asked <= 0 { current } else { asked };
+        if revision < self.compact_revision {
+            return Err(Error::Compacted);
+        }
+        Ok(revision)
+    }
+
+    /// Returns the length of the record that a key had just before `revision`, or 0 if the key did not exist.
+    pub(crate) fn previous_bytes(&self, key: &[u8], revision: i64) -> u32 {
+        visible(self.index.get(key), revision - 1).map_or(0, |version| version.location.length)
+    }
+
+    /// Reads the encoded key-value of a key at `revision`. Returns `None` if the key did not exist or the revision is
+    /// compacted.
+    pub(crate) fn key_value_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, DiskError> {
+        if revision < self.compact_revision {
+            return Ok(None);
+        }
+        match visible(self.index.get(key), revision) {
+            Some(version) => Ok(Some(self.view.read(version.location)?.key_value)),
+            None => Ok(None),
+        }
+    }
+
+    /// Returns the number of keys in a range that exist at `revision`.
+    pub(crate) fn count(&self, range: &KeyRange, revision: i64) -> i64 {
+        if revision >= self.revision {
+            return self.index.count_live(range) as i64;
+        }
+        let mut count = 0;
+        self.walk(range, revision, &mut |_, version| {
+            count += i64::from(version.is_some());
+            ControlFlow::Continue(())
+        });
+        count
+    }
+
+    /// Visits the keys of a range in order, each with its version at `revision`. At the newest revision the index skips
+    /// deleted keys. At an older revision, a key that did not exist is visited with `None`.
+    pub(crate) fn walk(&self, range: &KeyRange, revision: i64, visit: &mut VisitVisible<'_>) {
+        if revision >= self.revision {
+            self.index.walk_live(range, &mut |key, versions| visit(key, versions.last()));
+        } else {
+            self.index.walk(range, &mut |key, versions| visit(key, visible(versions, revision)));
+        }
+    }
+
+    /// Visits the keys of a range that exist at `revision`, for at most one turn (`TURN_WORK`). Adds the work of every
+    /// scanned key to `work`. Returns the key at which the next turn begins, or `None` if the walk has ended.
+    pub(crate) fn walk_turn(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        work: &mut u64,
+        mut visit: impl FnMut(&[u8], &Version) -> ControlFlow<()>,
+    ) -> Option<Bytes> {
+        let turn_end = *work + TURN_WORK;
+        let mut resume = None;
+        self.walk(range, revision, &mut |key, version| {
+            if *work >= turn_end {
+                resume = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
+            *work += key_work(key);
+            version.map_or(ControlFlow::Continue(()), |version| visit(key, version))
+        });
+        resume
+    }
+
+    /// Returns whether a NOSPACE alarm is active, which refuses puts and lease grants.
+    pub(crate) fn is_alarmed_full(&self) -> bool {
+        self.is_alarmed(AlarmType::Nospace)
+    }
+
+    /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
+    ///
+    /// An alarm blocks changes if a client raised it, or if the members' digests differ without a majority (member id
+    /// 0). An alarm that the majority raised for a single member does not block the other members.
+    pub(crate) fn is_alarmed_corrupt(&self) -> bool {
+        let corrupt = AlarmType::Corrupt as i32;
+        let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
+        self.alarms.iter().any(|alarm| alarm.kind == corrupt && blocks_all(alarm))
+    }
+
+    fn is_alarmed(&self, kind: AlarmType) -> bool {
+        self.alarms.iter().any(|alarm| alarm.kind == kind as i32)
+    }
+
+    /// Returns all alarms, sorted by member id.
+    pub(crate) fn alarm_members(&self) -> Vec<AlarmMember> {
+        self.alarms.iter().copied().map(Alarm::to_proto).collect()
+    }
+
+    /// Returns the alarms that the cluster raised itself, sorted by member id.
+    pub(crate) fn own_alarm_members(&self) -> Vec<AlarmMember> {
+        self.own_alarms.iter().copied().map(Alarm::to_proto).collect()
+    }
+
+    /// Returns the bytes with which the v2 tree and the leases count toward the quota.
+    pub(crate) fn bytes_beside_log(&self) -> u64 {
+        self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
+    }
+
+    /// Returns a summary of the state after the last completely applied entry. A reader can get the lock in the middle
+    /// of a long entry, and then gets the summary that was saved before that entry.
+    pub(crate) fn boundary(&self) -> Boundary {
+        self.entry_begun.unwrap_or_else(|| {
+            let others = [self.leases.count(), self.leases.len() as u64, self.compact_revision as u64];
+            let others = others.into_iter().fold(u64::from(self.auth.enabled()), mixed);
+            Boundary {
+                index: self.applied_index,
+                revision: self.revision,
+                digest: self.digest,
+                v2_index: self.v2.index(),
+                auth_revision: self.auth.revision(),
+                others: if self.feature_level >= FeatureLevel::V0_3 { others } else { 0 },
+            }
+        })
+    }
+
+    /// Folds bytes into the digest.
+    pub(crate) fn digest(&mut self, bytes: &[u8]) {
+        let sum = u64::from(crc32c::crc32c(bytes)) | ((bytes.len() as u64) << 32);
+        self.digest = mixed(self.digest, sum);
+    }
+}
+
+fn mixed(hash: u64, word: u64) -> u64 {
+    (hash.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95)
+}
+
+/// Decodes a stored key-value. The bytes are validated, because they may come from another member's snapshot.
+pub(crate) fn decode_key_value(bytes: Bytes) -> Result<KeyValue, Error> {
+    shape::decode(bytes, &MVCCPB_KEYVALUE).map_err(|_| Error::Corrupt)
+}

@@ -1,0 +1,607 @@
+//! The key index as a B+ tree. Leaves hold the keys and their histories. Inner nodes also count the live keys in each
+//! child, so the keys of a range can be counted in O(log n). The rules for the versions of a key are in `history`.
+//!
+//! The tree keeps these invariants:
+//!
+//! - All leaves are at the same depth.
+//! - `separators[i]` is greater than every key in child `i`, and at most the first key in child `i + 1`.
+//! - `live[i]` is the number of live keys in child `i`.
+
+use super::history::{History, Remains};
+use super::keys::{KeyList, make_room};
+use super::spent::Spent;
+use super::version::Version;
+use crate::kv::range::{KeyRange, RangeEnd};
+use crate::storage::revlog::Location;
+use std::iter;
+use std::mem;
+use std::ops::ControlFlow;
+
+/// Maximum number of keys in a leaf.
+const LEAF_KEYS_MAX: usize = 64;
+/// Maximum number of children of an inner node.
+const CHILDREN_MAX: usize = 64;
+/// A node with more bytes of keys than this splits before it is full, so that an insertion moves few bytes.
+const NODE_KEY_BYTES_MAX: usize = 16 << 10;
+/// Long keys do not split a node with fewer children than this.
+const CHILDREN_MIN_TO_SPLIT: usize = 4;
+
+/// A callback that a walk calls with each key and its versions. It returns whether the walk continues.
+type Visit<'a> = dyn FnMut(&[u8], &[Version]) -> ControlFlow<()> + 'a;
+
+/// An ordered index with subtree counts.
+#[derive(Default)]
+pub struct KeyIndex {
+    root: Node,
+    keys: u64,
+    live: u64,
+    versions: u64,
+}
+
+impl KeyIndex {
+    /// Creates an empty index.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns the number of keys that exist at the head revision, that is, whose newest version is not a deletion.
+    pub fn live(&self) -> u64 {
+        self.live
+    }
+
+    /// Returns the number of keys, including deleted keys that are not yet compacted.
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// Returns the number of versions, including deletions.
+    pub fn versions(&self) -> u64 {
+        self.versions
+    }
+
+    /// Adds the newest version of a key, and returns the key's previous version.
+    ///
+    /// Panics unless `version` is newer than all versions of the key, because changes arrive in revision order.
+    pub fn append(&mut self, key: &[u8], version: Version) -> Option<Version> {
+        let appended = self.root.append(key, version, Edge::Right);
+        if let Some(split) = appended.split {
+            self.root = Node::above(mem::take(&mut self.root), split);
+        }
+
+        self.live = changed(self.live, appended.live_change);
+        self.versions += 1;
+        if appended.previous.is_none() {
+            self.keys += 1;
+        }
+        appended.previous
+    }
+
+    /// Returns all versions of a key in revision order, or an empty slice if the key is unknown.
+    pub fn get(&self, key: &[u8]) -> &[Version] {
+        let leaf = self.root.leaf(key);
+        match leaf.keys.search(key) {
+            Ok(position) => leaf.histories[position].versions(),
+            Err(_) => &[],
+        }
+    }
+
+    /// Counts the keys in the range that exist at the head revision, in O(log n).
+    pub fn count_live(&self, range: &KeyRange) -> u64 {
+        match &range.end {
+            _ if range.is_empty() => 0,
+            RangeEnd::Single => self.get(&range.start).last().is_some_and(|newest| !newest.is_deletion()).into(),
+            RangeEnd::Open => self.live - self.root.live_below(&range.start),
+            RangeEnd::Before(end) => self.root.live_below(end) - self.root.live_below(&range.start),
+        }
+    }
+
+    /// Calls `visit` with each key in the range and its versions, in key order, until `visit` breaks. To resume later,
+    /// start a range at the last key followed by a zero byte.
+    pub fn walk(&self, range: &KeyRange, visit: &mut Visit<'_>) {
+        self.walk_wanted(range, Wanted::All, visit);
+    }
+
+    /// Works like [`Self::walk`], but skips keys that do not exist at the head revision. Long runs of deleted keys cost
+    /// almost nothing, because subtrees without live keys are skipped as a whole.
+    pub fn walk_live(&self, range: &KeyRange, visit: &mut Visit<'_>) {
+        self.walk_wanted(range, Wanted::Live, visit);
+    }
+
+    fn walk_wanted(&self, range: &KeyRange, wanted: Wanted, visit: &mut Visit<'_>) {
+        match &range.end {
+            _ if range.is_empty() => {}
+            RangeEnd::Single => {
+                let versions = self.get(&range.start);
+                if versions.last().is_some_and(|newest| wanted == Wanted::All || !newest.is_deletion()) {
+                    let _ = visit(&range.start, versions);
+                }
+            }
+            RangeEnd::Open => {
+                let _ = self.root.walk(&range.start, None, wanted, visit);
+            }
+            RangeEnd::Before(end) => {
+                let _ = self.root.walk(&range.start, Some(end), wanted, visit);
+            }
+        }
+    }
+
+    /// Does one step of a compaction at `compact_revision`. The step covers the keys after `after`, at most `keys_max`
+    /// but at least one. Returns the last key covered, which is `after` for the next step, or `None` at the end of the
+    /// index.
+    ///
+    /// Each key keeps all versions above `compact_revision`. It also keeps its newest version at or below that
+    /// revision, unless this is a deletion below it. `dead` is called with the location of each dropped version, and
+    /// the memory to be freed goes to `spent`.
+    pub fn prune(
+        &mut self,
+        after: Option<&[u8]>,
+        keys_max: usize,
+        compact_revision: i64,
+        dead: &mut dyn FnMut(Location),
+        spent: &mut Spent,
+    ) -> Option<Vec<u8>> {
+        let mut pruning = Pruning {
+            compact_revision,
+            keys_left: keys_max.max(1),
+            dead,
+            spent,
+            last: None,
+            keys_removed: 0,
+            versions_removed: 0,
+        };
+        self.root.prune(after, &mut pruning);
+
+        let Pruning { last, keys_removed, versions_removed, .. } = pruning;
+        self.keys -= keys_removed;
+        self.versions -= versions_removed;
+
+        // Shrink the tree while its root has at most one child.
+        loop {
+            match &mut self.root {
+                Node::Inner(inner) if inner.children.len() <= 1 => {
+                    self.root = inner.children.pop().unwrap_or_default();
+                }
+                _ => return last,
+            }
+        }
+    }
+
+    /// Updates the location of a version whose record moved from `from` to `to`. Returns false, and changes nothing, if
+    /// the index does not have this version at `from`.
+    pub fn relocate(&mut self, key: &[u8], main: i64, sub: u32, from: Location, to: Location) -> bool {
+        let leaf = self.root.leaf_mut(key);
+        let Ok(position) = leaf.keys.search(key) else { return false };
+        let versions = leaf.histories[position].versions_mut();
+        let Ok(found) = versions.binary_search_by_key(&(main, sub), |version| (version.main, version.sub)) else {
+            return false;
+        };
+
+        let version = &mut versions[found];
+        if version.location != from {
+            return false;
+        }
+        version.location = to;
+        true
+    }
+
+    /// Panics unless every invariant of the tree holds.
+    #[cfg(test)]
+    pub(super) fn check(&self) {
+        let mut totals = Totals::default();
+        self.root.check(None, None, &mut totals);
+        let expected = Totals { keys: self.keys, live: self.live, versions: self.versions };
+        assert_eq!(totals, expected, "keys, live keys and versions");
+    }
+}
+
+/// The counts that `check` recomputes from the leaves.
+#[cfg(test)]
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Totals {
+    keys: u64,
+    live: u64,
+    versions: u64,
+}
+
+/// Whether a node is on the right edge of the tree. When a key is appended at the right edge, a full node splits off
+/// only its last entry, so that keys inserted in ascending order leave full nodes. Other splits are in the middle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Right,
+    Inside,
+}
+
+/// The keys that a walk visits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wanted {
+    All,
+    /// Only the keys that exist at the head revision.
+    Live,
+}
+
+/// The effect of an insertion on a subtree.
+struct Appended {
+    previous: Option<Version>,
+    live_change: i64,
+    split: Option<Split>,
+}
+
+/// The right part of a node that was split. `separator` is greater than all keys in the left part, and at most the
+/// first key in `right`.
+struct Split {
+    separator: Vec<u8>,
+    right: Node,
+}
+
+/// The arguments and running totals of one call of `prune`.
+struct Pruning<'a> {
+    compact_revision: i64,
+    keys_left: usize,
+    dead: &'a mut dyn FnMut(Location),
+    spent: &'a mut Spent,
+    last: Option<Vec<u8>>,
+    keys_removed: u64,
+    versions_removed: u64,
+}
+
+enum Node {
+    Leaf(Leaf),
+    Inner(Inner),
+}
+
+#[derive(Default)]
+pub(super) struct Leaf {
+    keys: KeyList,
+    histories: Vec<History>,
+}
+
+struct Inner {
+    separators: KeyList,
+    children: Vec<Node>,
+    live: Vec<u64>,
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::Leaf(Leaf::default())
+    }
+}
+
+impl Node {
+    /// Creates a new root above the two parts of a root that was split.
+    fn above(left: Self, split: Split) -> Self {
+        let mut separators = KeyList::default();
+        separators.insert(0, &split.separator);
+        let live = vec![left.live(), split.right.live()];
+        Self::Inner(Inner { separators, children: vec![left, split.right], live })
+    }
+
+    fn live(&self) -> u64 {
+        match self {
+            Self::Leaf(leaf) => leaf.live_before(leaf.histories.len()),
+            Self::Inner(inner) => inner.live.iter().sum(),
+        }
+    }
+
+    fn leaf(&self, key: &[u8]) -> &Leaf {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Leaf(leaf) => return leaf,
+                Self::Inner(inner) => node = &inner.children[inner.separators.up_to(key)],
+            }
+        }
+    }
+
+    fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Leaf(leaf) => return leaf,
+                Self::Inner(inner) => node = &mut inner.children[inner.separators.up_to(key)],
+            }
+        }
+    }
+
+    /// Counts the live keys that are less than `key`.
+    fn live_below(&self, key: &[u8]) -> u64 {
+        let mut node = self;
+        let mut count = 0;
+        loop {
+            match node {
+                Self::Leaf(leaf) => return count + leaf.live_before(leaf.keys.below(key)),
+                Self::Inner(inner) => {
+                    let position = inner.separators.up_to(key);
+                    count += inner.live[..position].iter().sum::<u64>();
+                    node = &inner.children[position];
+                }
+            }
+        }
+    }
+
+    fn append(&mut self, key: &[u8], version: Version, edge: Edge) -> Appended {
+        match self {
+            Self::Leaf(leaf) => leaf.append(key, version, edge),
+            Self::Inner(inner) => inner.append(key, version, edge),
+        }
+    }
+
+    fn walk(&self, start: &[u8], end: Option<&[u8]>, wanted: Wanted, visit: &mut Visit<'_>) -> ControlFlow<()> {
+        match self {
+            Self::Leaf(leaf) => {
+                let from = leaf.keys.below(start);
+                let to = end.map_or(leaf.keys.len(), |end| leaf.keys.below(end));
+                for position in from..to {
+                    let history = &leaf.histories[position];
+                    if wanted == Wanted::All || history.is_live() {
+                        visit(leaf.keys.get(position), history.versions())?;
+                    }
+                }
+            }
+            Self::Inner(inner) => {
+                let from = inner.separators.up_to(start);
+                let to = end.map_or(inner.separators.len(), |end| inner.separators.below(end));
+                for (child, live) in iter::zip(&inner.children, &inner.live).take(to + 1).skip(from) {
+                    if wanted == Wanted::All || *live > 0 {
+                        child.walk(start, end, wanted, visit)?;
+                    }
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
+        match self {
+            Self::Leaf(leaf) => leaf.prune(after, pruning),
+            Self::Inner(inner) => inner.prune(after, pruning),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.histories.is_empty(),
+            Self::Inner(inner) => inner.children.is_empty(),
+        }
+    }
+
+    /// Returns whether this node and its right sibling together fill at most half a node. If so, they can be merged
+    /// without having to split again soon.
+    fn fits_with(&self, right: &Self) -> bool {
+        match (self, right) {
+            (Self::Leaf(left), Self::Leaf(right)) => {
+                left.histories.len() + right.histories.len() <= LEAF_KEYS_MAX / 2
+                    && left.keys.byte_length() + right.keys.byte_length() <= NODE_KEY_BYTES_MAX / 2
+            }
+            (Self::Inner(left), Self::Inner(right)) => {
+                left.children.len() + right.children.len() <= CHILDREN_MAX / 2
+                    && left.separators.byte_length() + right.separators.byte_length() <= NODE_KEY_BYTES_MAX / 2
+            }
+            _ => false,
+        }
+    }
+
+    /// Merges the right sibling into this node. `separator` is the parent's separator between the two.
+    fn merge(&mut self, separator: &[u8], right: Self) {
+        match (self, right) {
+            (Self::Leaf(left), Self::Leaf(right)) => {
+                left.keys.append(&right.keys);
+                left.histories.reserve_exact(right.histories.len());
+                left.histories.extend(right.histories);
+            }
+            (Self::Inner(left), Self::Inner(right)) => {
+                left.separators.insert(left.separators.len(), separator);
+                left.separators.append(&right.separators);
+                left.children.extend(right.children);
+                left.live.extend(right.live);
+            }
+            _ => unreachable!("neighbours are equally deep"),
+        }
+    }
+
+    #[cfg(test)]
+    fn check(&self, low: Option<&[u8]>, high: Option<&[u8]>, totals: &mut Totals) {
+        let in_bounds = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
+        match self {
+            Self::Leaf(leaf) => {
+                assert_eq!(leaf.keys.len(), leaf.histories.len());
+                assert!(leaf.keys.len() <= LEAF_KEYS_MAX);
+                for (position, history) in leaf.histories.iter().enumerate() {
+                    assert!(in_bounds(leaf.keys.get(position)), "a key lies between its separators");
+                    assert!(position == 0 || leaf.keys.get(position - 1) < leaf.keys.get(position), "keys rise");
+                    assert!(!history.versions().is_empty(), "a key has a version");
+                    totals.keys += 1;
+                    totals.live += u64::from(history.is_live());
+                    totals.versions += history.versions().len() as u64;
+                }
+            }
+            Self::Inner(inner) => {
+                assert_eq!(inner.separators.len() + 1, inner.children.len());
+                assert_eq!(inner.live.len(), inner.children.len());
+                assert!(inner.children.len() <= CHILDREN_MAX);
+                for (position, child) in inner.children.iter().enumerate() {
+                    assert!(!child.is_empty(), "no node is empty");
+                    assert_eq!(inner.live[position], child.live(), "the count of a subtree");
+                    let below = if position == 0 { low } else { Some(inner.separators.get(position - 1)) };
+                    let above = if position == inner.separators.len() {
+                        high
+                    } else {
+                        assert!(in_bounds(inner.separators.get(position)));
+                        Some(inner.separators.get(position))
+                    };
+                    child.check(below, above, totals);
+                }
+            }
+        }
+    }
+}
+
+impl Leaf {
+    fn live_before(&self, position: usize) -> u64 {
+        self.histories[..position].iter().filter(|history| history.is_live()).count() as u64
+    }
+
+    fn append(&mut self, key: &[u8], version: Version, edge: Edge) -> Appended {
+        let live = i64::from(!version.is_deletion());
+        match self.keys.search(key) {
+            Ok(position) => {
+                let history = &mut self.histories[position];
+                let previous = *history.newest();
+                history.push(version);
+                let live_change = live - i64::from(!previous.is_deletion());
+                Appended { previous: Some(previous), live_change, split: None }
+            }
+            Err(position) => {
+                self.keys.insert(position, key);
+                make_room(&mut self.histories, 1);
+                self.histories.insert(position, History::One(version));
+
+                let count = self.histories.len();
+                let full = count > LEAF_KEYS_MAX || (self.keys.byte_length() > NODE_KEY_BYTES_MAX && count > 1);
+                let at = if edge == Edge::Right && position + 1 == count { count - 1 } else { count / 2 };
+                Appended { previous: None, live_change: live, split: full.then(|| self.split(at)) }
+            }
+        }
+    }
+
+    fn split(&mut self, position: usize) -> Split {
+        let separator = shortest_separator(self.keys.get(position - 1), self.keys.get(position)).to_vec();
+        let keys = self.keys.split_off(position);
+        let histories = self.histories.split_off(position);
+        self.histories.shrink_to_fit();
+        Split { separator, right: Node::Leaf(Self { keys, histories }) }
+    }
+
+    fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
+        let from = after.map_or(0, |after| self.keys.up_to(after));
+        let count = (self.histories.len() - from).min(pruning.keys_left);
+        pruning.keys_left -= count;
+        if pruning.keys_left == 0 && count > 0 {
+            pruning.last = Some(self.keys.get(from + count - 1).to_vec());
+        }
+
+        // Count the versions to drop first, so that a leaf without any is left untouched.
+        let mut forgotten = [0; LEAF_KEYS_MAX];
+        let (mut versions_removed, mut keys_removed) = (0, 0);
+        for (history, forgotten) in iter::zip(&self.histories, &mut forgotten).skip(from).take(count) {
+            *forgotten = history.forgotten(pruning.compact_revision);
+            versions_removed += *forgotten;
+            keys_removed += usize::from(*forgotten == history.versions().len());
+        }
+        if versions_removed == 0 {
+            return;
+        }
+        pruning.versions_removed += versions_removed as u64;
+        pruning.keys_removed += keys_removed as u64;
+
+        // Build a new leaf instead of editing the old one, so that the old leaf's memory can be freed later.
+        let mut old = mem::take(self);
+        let mut kept = [true; LEAF_KEYS_MAX];
+        self.histories.reserve_exact(old.histories.len() - keys_removed);
+        for (position, history) in old.histories.iter_mut().enumerate() {
+            for version in &history.versions()[..forgotten[position]] {
+                (pruning.dead)(version.location);
+            }
+            match history.without(forgotten[position]) {
+                Remains::Everything => self.histories.push(history.take()),
+                Remains::Something(history) => self.histories.push(history),
+                Remains::Nothing => kept[position] = false,
+            }
+        }
+        self.keys = old.keys.copy_kept(|position| kept[position]);
+        pruning.spent.push(old);
+    }
+
+    /// Returns the heap memory of the leaf, in bytes.
+    pub(super) fn heap_bytes(&self) -> usize {
+        let histories: usize = self.histories.iter().map(History::heap_bytes).sum();
+        self.keys.heap_bytes() + self.histories.capacity() * size_of::<History>() + histories
+    }
+}
+
+impl Inner {
+    fn append(&mut self, key: &[u8], version: Version, edge: Edge) -> Appended {
+        let position = self.separators.up_to(key);
+        let is_last = position + 1 == self.children.len();
+        let child_edge = if is_last { edge } else { Edge::Inside };
+        let mut appended = self.children[position].append(key, version, child_edge);
+        self.live[position] = changed(self.live[position], appended.live_change);
+
+        // If the child was split, adopt its right part. That may in turn split this node.
+        if let Some(split) = appended.split.take() {
+            let right_live = split.right.live();
+            self.live[position] -= right_live;
+            make_room(&mut self.live, 1);
+            self.live.insert(position + 1, right_live);
+            self.separators.insert(position, &split.separator);
+            make_room(&mut self.children, 1);
+            self.children.insert(position + 1, split.right);
+
+            let count = self.children.len();
+            let full = count > CHILDREN_MAX
+                || (self.separators.byte_length() > NODE_KEY_BYTES_MAX && count >= CHILDREN_MIN_TO_SPLIT);
+            let at = if edge == Edge::Right && is_last { count - 1 } else { count / 2 };
+            appended.split = full.then(|| self.split(at));
+        }
+        appended
+    }
+
+    /// Moves the children from `position` on into a new node. The separator before them moves up to the parent.
+    fn split(&mut self, position: usize) -> Split {
+        let separators = self.separators.split_off(position);
+        let separator = self.separators.get(position - 1).to_vec();
+        self.separators.remove(position - 1);
+        let children = self.children.split_off(position);
+        self.children.shrink_to_fit();
+        let live = self.live.split_off(position);
+        self.live.shrink_to_fit();
+        Split { separator, right: Node::Inner(Self { separators, children, live }) }
+    }
+
+    fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
+        let first = after.map_or(0, |after| self.separators.up_to(after));
+        let mut position = first;
+        // Only the first child can hold keys at or before `after`.
+        let mut starts = iter::once(after).chain(iter::repeat(None));
+        while position < self.children.len() && pruning.keys_left > 0 {
+            self.children[position].prune(starts.next().flatten(), pruning);
+            position += 1;
+        }
+        self.tidy(first.saturating_sub(1), position);
+    }
+
+    /// Removes empty children and merges small siblings, among the children at positions `first..end`.
+    fn tidy(&mut self, first: usize, end: usize) {
+        let mut position = first;
+        let mut left = end - first;
+        while left > 0 {
+            left -= 1;
+            if self.children[position].is_empty() {
+                self.children.remove(position);
+                self.live.remove(position);
+                if self.separators.len() > 0 {
+                    self.separators.remove(position.saturating_sub(1));
+                }
+            } else if position > 0 && self.children[position - 1].fits_with(&self.children[position]) {
+                let right = self.children.remove(position);
+                self.live[position - 1] += self.live.remove(position);
+                self.children[position - 1].merge(self.separators.get(position - 1), right);
+                self.separators.remove(position - 1);
+            } else {
+                position += 1;
+            }
+        }
+    }
+}
+
+/// Returns a count of live keys with `change` added.
+fn changed(live: u64, change: i64) -> u64 {
+    live.checked_add_signed(change).expect("a count of live keys covers the key that changed")
+}
+
+/// Returns the shortest key that is greater than `left` and at most `right`. Requires `left < right`.
+fn shortest_separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
+    debug_assert!(left < right, "the keys of a leaf are strictly sorted");
+    let shared = iter::zip(left, right).take_while(|(a, b)| a == b).count();
+    &right[..shared + 1]
+}

@@ -1,0 +1,116 @@
+//! The snapshot stream: a checkpoint and the segments it names, from one member to another.
+//!
+//! Owns the stream's bytes, at both ends. Does not own its transport, nor the thread that settles whole segments while
+//! more arrives. Invariant: a sink that finishes has written exactly what the source read, every record of it verified and
+//! durable; whatever else arrives is an error.
+//!
+//! ```text
+//! "QSNP" | version u32 | length of the whole stream u64 | crc32c u32 (of these)
+//! frames: kind u8 | payload length u32 | crc32c u32 (of kind, length and payload) | payload
+//!   1 checkpoint, a piece of its encoding     2 segment: id u32 | length u64 | sealed u8
+//!   3 data, a piece of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
+//! ```
+//!
+//! Version 2 leaves out what the receiver told that it has ([`super::Known`]); its length is not known beforehand, and written as 0:
+//!
+//! ```text
+//!   5 own: digest of a run of records that stands here, 16 bytes      6 footer: the one that belongs to the records before it
+//!   7 shared: digest of what the checkpoint's next segment holds, 16 bytes, in place of the whole segment
+//! ```
+
+mod built;
+mod sink;
+mod source;
+
+pub use built::BuiltSnapshot;
+pub use sink::{Arrived, Received, SnapshotSink};
+pub use source::SnapshotSource;
+
+use crate::kv::encode::u32_at;
+use crate::storage::checksum::joined;
+use quorate_proto::quoratepb::SegmentRef;
+
+const MAGIC: [u8; 4] = *b"QSNP";
+const FORMAT_VERSION: u32 = 1;
+/// Of a stream that leaves out what the receiver has.
+const DIFFERENCE_VERSION: u32 = 2;
+const PREAMBLE_BYTES: usize = 20;
+const FRAME_HEAD_BYTES: usize = 9;
+/// A piece of the stream, at most, bytes.
+pub const PIECE_BYTES_MAX: usize = 256 << 10;
+const PAYLOAD_BYTES_MAX: usize = PIECE_BYTES_MAX - FRAME_HEAD_BYTES;
+/// Frames that are given as one piece at the most: one of them may stand for a whole run that the receiver has to read.
+const FRAMES_PER_PIECE_MAX: usize = 32;
+const SEGMENT_PAYLOAD_BYTES: usize = 13;
+const END_PAYLOAD_BYTES: usize = 4;
+/// What errors name instead of a file.
+const STREAM: &str = "snapshot stream";
+
+const KIND_CHECKPOINT: u8 = 1;
+const KIND_SEGMENT: u8 = 2;
+const KIND_DATA: u8 = 3;
+const KIND_END: u8 = 4;
+const KIND_OWN: u8 = 5;
+const KIND_FOOTER: u8 = 6;
+const KIND_SHARED: u8 = 7;
+
+fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + payload.len());
+    frame.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
+    frame.extend_from_slice(payload);
+    seal_frame(kind, frame)
+}
+
+/// Writes the head of a frame that has room for it.
+fn seal_frame(kind: u8, mut frame: Vec<u8>) -> Vec<u8> {
+    let length = (frame.len() - FRAME_HEAD_BYTES) as u32;
+    frame[0] = kind;
+    frame[1..5].copy_from_slice(&length.to_le_bytes());
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&frame[..5]), &frame[FRAME_HEAD_BYTES..]);
+    frame[5..FRAME_HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());
+    frame
+}
+
+/// The checksum of a frame's bytes, all of them, when its own is right.
+fn checksum_of(frame: &[u8]) -> u32 {
+    let (head, payload) = frame.split_at(FRAME_HEAD_BYTES);
+    // Its own is that of its kind, length and payload.
+    let own = u32_at(frame, 5) ^ joined(crc32c::crc32c(&head[..5]), 0, payload.len());
+    joined(crc32c::crc32c(head), own, payload.len())
+}
+
+fn encode_preamble(version: u32, total: u64) -> Vec<u8> {
+    let mut preamble = Vec::with_capacity(PREAMBLE_BYTES);
+    preamble.extend_from_slice(&MAGIC);
+    preamble.extend_from_slice(&version.to_le_bytes());
+    preamble.extend_from_slice(&total.to_le_bytes());
+    preamble.extend_from_slice(&crc32c::crc32c(&preamble).to_le_bytes());
+    preamble
+}
+
+fn encode_segment(reference: &SegmentRef) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(SEGMENT_PAYLOAD_BYTES);
+    payload.extend_from_slice(&reference.id.to_le_bytes());
+    payload.extend_from_slice(&reference.length.to_le_bytes());
+    payload.push(reference.sealed.into());
+    payload
+}
+
+/// Bytes of a stream that carries `length` bytes in pieces.
+fn framed_bytes(length: u64) -> u64 {
+    length + length.div_ceil(PAYLOAD_BYTES_MAX as u64) * FRAME_HEAD_BYTES as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frames_checksum_tells_that_of_its_bytes() {
+        for length in [0, 1, 1_000, PAYLOAD_BYTES_MAX] {
+            let payload: Vec<u8> = (0..length).map(|number| (number / 3) as u8).collect();
+            let frame = encode_frame(KIND_DATA, &payload);
+            assert_eq!(checksum_of(&frame), crc32c::crc32c(&frame), "{length} bytes");
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! The sending end.
+
+use super::{
+    DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES, FRAMES_PER_PIECE_MAX, KIND_CHECKPOINT,
+    KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, PAYLOAD_BYTES_MAX, PIECE_BYTES_MAX,
+    PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of, encode_frame, encode_preamble, encode_segment,
+    framed_bytes, seal_frame,
+};
+use crate::error::DiskError;
+use crate::storage::checksum::joined;
+use crate::storage::persist::holdings::Known;
+use crate::storage::revlog::{
+    Blocks, HEADER_BYTES, RunDigest, Runs, Segment, SegmentSet, check_segment, copy_records, run_digest,
+};
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
+use std::mem;
+use std::sync::Arc;
+
+/// Bytes of a segment that are compared at the most before the receiver has some of them.
+const COMPARED_BYTES_MAX: usize = 1 << 20;
+
+/// A snapshot to send: the checkpoint and the files it names, held open, so that compaction may go on.
+///
+/// Invariant: every record is verified before it leaves, also those that nobody reads any more. The receiver would refuse the
+/// whole stream for one that is broken, and only the sender can do something about it.
+pub struct SnapshotSource {
+    total: u64,
+    checksum: u32,
+    checkpoint: Vec<u8>,
+    segments: Vec<(SegmentRef, Arc<Segment>)>,
+    next: Next,
+    /// What the receiver has.
+    known: Option<Known>,
+    /// The segment that is compared with it.
+    comparing: Option<Comparing>,
+    /// A frame that the latest piece had no room for.
+    held: Option<(Vec<u8>, u32)>,
+    piece_checksum: u32,
+}
+
+/// A segment of which the receiver may have something.
+struct Comparing {
+    runs: Runs,
+    /// What the receiver does not have, behind room for a frame's head.
+    frame: Vec<u8>,
+    /// What follows it.
+    unsent: Bytes,
+    /// The run behind both, which the receiver has.
+    own: Option<RunDigest>,
+    /// Bytes whose digests were looked up, and whether the receiver had any of them.
+    compared_bytes: usize,
+    is_known: bool,
+    segment: Arc<Segment>,
+    /// Where its records end.
+    end: u64,
+    /// How far it was copied, once nothing of it is looked up any more.
+    copied: Option<u64>,
+}
+
+impl Comparing {
+    /// `end`: where the records end.
+    fn new(segment: &Arc<Segment>, end: u64, known: &Known) -> Result<Self, DiskError> {
+        Ok(Self {
+            runs: Runs::new(segment.clone(), end, known.run_bytes()),
+            frame: Vec::new(),
+            unsent: segment.read(0, HEADER_BYTES as usize)?.into(),
+            own: None,
+            compared_bytes: 0,
+            is_known: false,
+            segment: segment.clone(),
+            end,
+            copied: None,
+        })
+    }
+
+    /// A segment is a stretch of history, so one whose beginning is new to the receiver is taken to be new as a whole: to hash what
+    /// it missed would cost more than anything else here.
+    fn is_new(&self) -> bool {
+        !self.is_known && self.compared_bytes >= COMPARED_BYTES_MAX
+    }
+
+    /// The digest of a run that the receiver has.
+    fn known_digest(&mut self, run: &[u8], known: &Known) -> Option<RunDigest> {
+        if self.is_new() {
+            return None;
+        }
+        self.compared_bytes += run.len();
+        let digest = run_digest(run);
+        let is_known = known.contains(&digest);
+        self.is_known |= is_known;
+        is_known.then_some(digest)
+    }
+
+    /// Fills the frame with records that nobody looks up. One that is too long for any frame is unsent afterwards.
+    fn copy(&mut self) -> Result<(), DiskError> {
+        let start = self.copied.unwrap_or_else(|| self.runs.position());
+        let room = PIECE_BYTES_MAX - self.frame.len();
+        let mut position = copy_records(&self.segment, start, self.end, room, &mut self.frame)?;
+        if position == start && position < self.end && self.frame.len() == FRAME_HEAD_BYTES {
+            let mut blocks = Blocks::new(self.segment.clone(), start as u32, self.end);
+            let record = blocks.next().transpose()?;
+            self.unsent = record.map(|record| Bytes::copy_from_slice(record.bytes)).unwrap_or_default();
+            position += self.unsent.len() as u64;
+        }
+        self.copied = Some(position);
+        Ok(())
+    }
+
+    /// The next frame; `None` at the segment's end. What the receiver does not have goes in as few frames as it takes, however
+    /// short the runs are.
+    fn next(&mut self, known: &Known) -> Result<Option<Vec<u8>>, DiskError> {
+        loop {
+            if self.frame.is_empty() {
+                self.frame.reserve_exact(PIECE_BYTES_MAX);
+                self.frame.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
+            }
+            let room = PIECE_BYTES_MAX - self.frame.len();
+            let is_begun = self.frame.len() > FRAME_HEAD_BYTES;
+            // What does not fit begins the next frame, so that only what is longer than one is divided.
+            if self.unsent.len() <= room || !is_begun {
+                let count = self.unsent.len().min(room);
+                self.frame.extend_from_slice(&self.unsent.split_to(count));
+            }
+            let is_more_wanted = self.unsent.is_empty() && self.own.is_none();
+            if is_more_wanted && self.is_new() {
+                self.copy()?;
+                if !self.unsent.is_empty() {
+                    continue;
+                }
+            }
+            let run = if is_more_wanted && self.copied.is_none() { self.runs.next()? } else { None };
+            if let Some(run) = run {
+                self.own = self.known_digest(&run.bytes, known);
+                if self.own.is_none() {
+                    self.unsent = run.bytes.into();
+                }
+            } else if self.frame.len() > FRAME_HEAD_BYTES {
+                return Ok(Some(seal_frame(KIND_DATA, mem::take(&mut self.frame))));
+            } else {
+                return Ok(self.own.take().map(|digest| encode_frame(KIND_OWN, &digest)));
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Next {
+    Preamble,
+    Checkpoint {
+        offset: usize,
+    },
+    Segment {
+        position: usize,
+    },
+    Data {
+        position: usize,
+        offset: u64,
+    },
+    /// The same for a receiver that has something.
+    Runs {
+        position: usize,
+    },
+    Done,
+}
+
+impl SnapshotSource {
+    /// The segments named by `checkpoint`, from a view taken at the same moment.
+    pub fn new(checkpoint: &Checkpoint, segments: &Arc<SegmentSet>) -> Result<Self, DiskError> {
+        let mut named = Vec::with_capacity(checkpoint.segments.len());
+        let checkpoint_bytes = checkpoint.encode_to_vec();
+        let head = PREAMBLE_BYTES + FRAME_HEAD_BYTES + END_PAYLOAD_BYTES;
+        let mut total = head as u64 + framed_bytes(checkpoint_bytes.len() as u64);
+        for reference in &checkpoint.segments {
+            let Some(segment) = segments.segment(reference.id) else {
+                let what = format!("the checkpoint names segment {}, which is not in the view", reference.id);
+                return Err(DiskError::corrupt(STREAM, 0, what));
+            };
+            if segment.length() < reference.length {
+                let what = format!("the end of the segment, expected {} bytes", reference.length);
+                return Err(segment.corrupt(segment.length(), what));
+            }
+            total += (FRAME_HEAD_BYTES + SEGMENT_PAYLOAD_BYTES) as u64 + framed_bytes(reference.length);
+            named.push((reference.clone(), segment.clone()));
+        }
+        let next = Next::Preamble;
+        Ok(Self {
+            total,
+            checksum: 0,
+            checkpoint: checkpoint_bytes,
+            segments: named,
+            next,
+            known: None,
+            comparing: None,
+            held: None,
+            piece_checksum: 0,
+        })
+    }
+
+    /// The same, without what the receiver has.
+    pub fn without(self, known: Option<Known>) -> Self {
+        let total = if known.is_some() { 0 } else { self.total };
+        Self { known, total, ..self }
+    }
+
+    /// All bytes that `next` will give; 0: not known, since the receiver has some of them.
+    pub fn total_bytes(&self) -> u64 {
+        self.total
+    }
+
+    /// Has the disk read a segment while the one before it is sent: what was written long ago is in no cache any more.
+    fn expect(&self, position: usize) {
+        if let Some((reference, segment)) = self.segments.get(position)
+            && !self.known.as_ref().is_some_and(|known| known.has_all_of(reference))
+        {
+            segment.will_read(reference.length);
+        }
+    }
+
+    /// The next piece of the stream, at most 256 KiB; `None` at the end. See also [`Self::piece_checksum`].
+    #[expect(clippy::should_implement_trait, reason = "a source that failed is not an iterator that ended")]
+    pub fn next(&mut self) -> Result<Option<Bytes>, DiskError> {
+        let (mut piece, mut checksum) = self.held.take().unwrap_or_default();
+        for _ in 0..FRAMES_PER_PIECE_MAX {
+            match self.next_frame()? {
+                None => break,
+                Some(frame) if piece.is_empty() => (piece, checksum) = frame,
+                Some((frame, own)) if piece.len() + frame.len() <= PIECE_BYTES_MAX => {
+                    piece.extend_from_slice(&frame);
+                    checksum = joined(checksum, own, frame.len());
+                }
+                frame => {
+                    self.held = frame;
+                    break;
+                }
+            }
+        }
+        self.piece_checksum = checksum;
+        Ok((!piece.is_empty()).then(|| piece.into()))
+    }
+
+    /// The CRC-32C of the piece that [`Self::next`] gave last.
+    pub fn piece_checksum(&self) -> u32 {
+        self.piece_checksum
+    }
+
+    /// With the checksum of all its bytes.
+    fn next_frame(&mut self) -> Result<Option<(Vec<u8>, u32)>, DiskError> {
+        loop {
+            let is_preamble = matches!(self.next, Next::Preamble);
+            let frame = match self.next {
+                Next::Preamble => {
+                    self.next = Next::Checkpoint { offset: 0 };
+                    let version = if self.known.is_some() { DIFFERENCE_VERSION } else { FORMAT_VERSION };
+                    encode_preamble(version, self.total)
+                }
+                Next::Checkpoint { offset } if offset == self.checkpoint.len() => {
+                    self.next = Next::Segment { position: 0 };
+                    continue;
+                }
+                Next::Checkpoint { offset } => {
+                    let end = self.checkpoint.len().min(offset + PAYLOAD_BYTES_MAX);
+                    self.next = Next::Checkpoint { offset: end };
+                    encode_frame(KIND_CHECKPOINT, &self.checkpoint[offset..end])
+                }
+                Next::Segment { position } => match self.segments.get(position) {
+                    Some((reference, _)) if self.known.as_ref().is_some_and(|known| known.has_all_of(reference)) => {
+                        self.next = Next::Segment { position: position + 1 };
+                        encode_frame(KIND_SHARED, &reference.contents)
+                    }
+                    Some((reference, segment)) => {
+                        if position == 0 {
+                            self.expect(position);
+                        }
+                        self.expect(position + 1);
+                        self.next = Next::Data { position, offset: 0 };
+                        if let Some(known) = &self.known {
+                            let end = if reference.sealed { segment.records_end().into() } else { reference.length };
+                            self.comparing = Some(Comparing::new(segment, end, known)?);
+                            self.next = Next::Runs { position };
+                        } else {
+                            check_segment(segment, reference)?;
+                        }
+                        encode_frame(KIND_SEGMENT, &encode_segment(reference))
+                    }
+                    None => {
+                        self.next = Next::Done;
+                        encode_frame(KIND_END, &self.checksum.to_le_bytes())
+                    }
+                },
+                Next::Data { position, offset } => {
+                    let (reference, segment) = &self.segments[position];
+                    let left = reference.length - offset;
+                    if left == 0 {
+                        self.next = Next::Segment { position: position + 1 };
+                        continue;
+                    }
+                    let count = left.min(PAYLOAD_BYTES_MAX as u64);
+                    let bytes = segment.read(offset, count as usize)?;
+                    self.next = Next::Data { position, offset: offset + count };
+                    encode_frame(KIND_DATA, &bytes)
+                }
+                Next::Runs { position } => {
+                    if let (Some(comparing), Some(known)) = (&mut self.comparing, &self.known)
+                        && let Some(frame) = comparing.next(known)?
+                    {
+                        frame
+                    } else {
+                        self.comparing = None;
+                        self.next = Next::Segment { position: position + 1 };
+                        if !self.segments[position].0.sealed {
+                            continue;
+                        }
+                        encode_frame(KIND_FOOTER, &[])
+                    }
+                }
+                Next::Done => return Ok(None),
+            };
+            let checksum = if is_preamble { crc32c::crc32c(&frame) } else { checksum_of(&frame) };
+            self.checksum = joined(self.checksum, checksum, frame.len());
+            return Ok(Some((frame, checksum)));
+        }
+    }
+}

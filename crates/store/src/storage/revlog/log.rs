@@ -1,0 +1,421 @@
+//! The writer of the revision log. It keeps the list of segments and their dead records, and decides when a file may be
+//! deleted. The caller decides which records are dead.
+//!
+//! Crash safety rests on two rules. First, a file that the latest durable checkpoint lists is never deleted, and never
+//! changed below the listed length. Second, nothing more is written after a disk error.
+
+use super::dead::DeadRecords;
+use super::footer::FooterBuilder;
+use super::load::{Opening, open_broken};
+use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, encode, key_fields};
+use super::rewrite::Rewriting;
+use super::segment::{Segment, is_segment_name, segment_id, segment_path};
+use super::sizes::Sizes;
+use super::syncing::Syncing;
+use super::view::SegmentSet;
+use crate::error::DiskError;
+use crate::kv::revision::Revision;
+use crate::storage::disk::{Disk, is_left_behind, is_removed};
+use quorate_proto::quoratepb::SegmentRef;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+/// The size limits of the log.
+#[derive(Clone, Copy, Debug)]
+pub struct RevLogConfig {
+    /// A segment is sealed when the next record would take it beyond this many bytes. A longer record gets a segment of
+    /// its own.
+    pub segment_bytes: u32,
+    /// Number of appended bytes that are buffered in memory before they are written to the file.
+    pub buffer_bytes: usize,
+}
+
+/// The single writer of a revision log. Readers use a [`SegmentSet`].
+pub struct RevLog {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) folder: String,
+    pub(super) config: RevLogConfig,
+    /// The sealed segments in revision order. All of them precede `active`.
+    pub(super) sealed: Vec<Arc<Segment>>,
+    pub(super) active: Option<Active>,
+    /// Dead records of each segment in `sealed` and `active`.
+    pub(super) dead: BTreeMap<u32, Arc<DeadRecords>>,
+    /// Cached sums over the segments. They exclude the length of `active`, and the outputs of a rewrite that have not
+    /// yet replaced their sources.
+    pub(super) sizes: Sizes,
+    pub(super) retired: Vec<Retired>,
+    pub(super) leftovers: Leftovers,
+    pub(super) rewriting: Option<Rewriting>,
+    /// Ids of segments that a defragmentation selected for rewriting, even if most of their records are live.
+    pub(super) loose: BTreeSet<u32>,
+    pub(super) next_id: u32,
+    /// Segments that were sealed since the last sync.
+    pub(super) unsynced: Vec<Arc<Segment>>,
+    /// Whether files were created since the folder was last synced.
+    pub(super) names_changed: bool,
+    last: Revision,
+    view: Arc<SegmentSet>,
+    has_failed: bool,
+}
+
+/// The segment that receives new records, and the footer that is being built for it.
+pub(super) struct Active {
+    pub(super) segment: Arc<Segment>,
+    pub(super) footer: FooterBuilder,
+    synced_length: u64,
+}
+
+/// Paths of unused files that could not be removed because they were still open.
+#[derive(Default)]
+pub(super) struct Leftovers {
+    /// Files whose removal is retried after the next checkpoint.
+    waiting: Vec<String>,
+    /// Files that `delete_file` may try to remove.
+    due: Vec<String>,
+}
+
+/// A segment that a rewrite has replaced. Its file is deleted once no durable checkpoint lists it and no location in
+/// the key index points into it.
+pub(super) struct Retired {
+    pub(super) segment: Arc<Segment>,
+    pub(super) named: Named,
+}
+
+/// Whether a checkpoint lists a retired segment, so that a restart may need its file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Named {
+    /// The latest checkpoint may list the segment.
+    Yes,
+    /// The latest sync left the segment out, but the checkpoint for that sync is not yet known to be durable.
+    NotNext,
+    /// A checkpoint without the segment is durable, so no restart needs the file.
+    No,
+}
+
+impl Retired {
+    pub(super) fn new(segment: Arc<Segment>) -> Self {
+        Self { segment, named: Named::Yes }
+    }
+}
+
+impl RevLog {
+    /// Opens the log with the `segments` that a checkpoint lists. Truncates each file to its listed length, removes
+    /// unlisted segments, and calls `entry` with every record that is not dead, in revision order. Without segments,
+    /// the log starts empty.
+    ///
+    /// For a sealed segment only the footer is read. A broken footer is rebuilt if all records are intact. Any other
+    /// missing or broken data is an error. After an error, the files are unchanged except for such repairs and
+    /// truncations.
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        folder: &str,
+        config: RevLogConfig,
+        segments: &[SegmentRef],
+        entry: &mut dyn FnMut(LoadedEntry<'_>),
+    ) -> Result<Self, DiskError> {
+        let mut opening = Opening::new(disk, folder);
+        for reference in segments {
+            opening.read(reference, entry)?;
+        }
+        Self::opened(opening, config)
+    }
+
+    /// Creates the log from the segments that `opening` has read, and removes all other segment files.
+    pub(crate) fn opened(opening: Opening, config: RevLogConfig) -> Result<Self, DiskError> {
+        let Opening { disk, folder, last, dead, sealed, growing } = opening;
+        disk.create_folder(&folder).map_err(|error| DiskError::io(&folder, error))?;
+
+        // Remove the files that the checkpoint does not list.
+        let named: BTreeSet<String> = dead.keys().map(|&id| segment_path(&folder, id)).collect();
+        let mut last_id = dead.last_key_value().map_or(0, |(&id, _)| id);
+        let mut leftovers = Leftovers::default();
+        for name in disk.list(&folder).map_err(|error| DiskError::io(&folder, error))? {
+            let path = format!("{folder}/{name}");
+            let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
+            if is_unused && !is_removed(&path, disk.remove(&path))? {
+                // The file is still open, so no new segment may reuse its name.
+                last_id = last_id.max(segment_id(&name).unwrap_or(0));
+                leftovers.waiting.push(path);
+            }
+        }
+
+        let mut log =
+            Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
+        log.active = growing.map(|(segment, footer)| Active { synced_length: segment.written(), segment, footer });
+        log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
+        log.renew_view();
+        Ok(log)
+    }
+
+    /// Creates an empty, read-only log as a stand-in for a log that cannot be opened. Its view contains every listed
+    /// segment whose file can be opened, even a damaged one.
+    pub(crate) fn without_records(
+        disk: Arc<dyn Disk>,
+        folder: &str,
+        config: RevLogConfig,
+        segments: &[SegmentRef],
+    ) -> Self {
+        let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
+        // `has_failed` makes every write fail, because the files in the folder belong to the damaged log.
+        Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
+    }
+
+    fn empty(disk: Arc<dyn Disk>, folder: &str, config: RevLogConfig) -> Self {
+        Self {
+            disk,
+            folder: folder.to_string(),
+            config,
+            sealed: Vec::new(),
+            active: None,
+            dead: BTreeMap::new(),
+            retired: Vec::new(),
+            leftovers: Leftovers::default(),
+            rewriting: None,
+            loose: BTreeSet::new(),
+            next_id: 1,
+            sizes: Sizes::default(),
+            unsynced: Vec::new(),
+            names_changed: false,
+            last: Revision::default(),
+            view: SegmentSet::new(folder, Vec::new(), []),
+            has_failed: false,
+        }
+    }
+
+    /// Returns the current segments for readers. Records that are appended later are readable through this view, too,
+    /// as long as they go into its newest segment.
+    pub fn view(&self) -> Arc<SegmentSet> {
+        self.view.clone()
+    }
+
+    /// Returns the revision of the newest record, or 0.0 if there is none.
+    pub fn last_revision(&self) -> Revision {
+        self.last
+    }
+
+    /// Appends a record and returns its location. The record is readable at once, and durable after the next sync.
+    ///
+    /// Panics unless the revision is above all others and the payload is an encoded `mvccpb.KeyValue`.
+    pub fn append(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<Location, DiskError> {
+        self.guarded(|log| log.append_record(revision, deletion, key_value))
+    }
+
+    /// Makes all records durable and returns the segments that a checkpoint must list. See [`Syncing::finish`].
+    pub fn sync(&mut self) -> Result<Vec<SegmentRef>, DiskError> {
+        self.guarded(|log| log.begin_sync_all()?.finish())
+    }
+
+    /// Writes the buffered records to the file, and leaves the slow fsyncs to the caller, who runs [`Syncing::finish`].
+    /// Only one sync may be in progress: the caller must report its end with [`Self::checkpointed`] or [`Self::fail`]
+    /// before it begins another.
+    pub fn begin_sync(&mut self) -> Result<Syncing, DiskError> {
+        self.guarded(Self::begin_sync_all)
+    }
+
+    /// Records that a sync from [`Self::begin_sync`] failed. The log refuses all further writes.
+    pub fn fail(&mut self) {
+        self.has_failed = true;
+    }
+
+    /// Marks a record that compaction made unreachable, so that `open` skips it even if it is still in a file. If a
+    /// rewrite has moved the record and reported its new location, the old location needs no mark.
+    pub fn mark_dead(&mut self, location: Location) {
+        // During a rewrite a record may have two locations, and both must be marked. Otherwise a restart could
+        // resurrect the key, because its deletion may be dropped before the record's new location is reported.
+        let copied = self.rewriting.as_ref().and_then(|rewriting| rewriting.copied_to(location));
+        let is_placed = self.rewriting.as_ref().is_some_and(Rewriting::is_placed);
+        if let Some(copied) = copied {
+            let dead = Arc::make_mut(self.dead.entry(copied.segment).or_default());
+            let died = dead.insert(copied.offset, copied.length);
+            self.sizes.dead_bytes += if is_placed { died } else { 0 };
+        }
+
+        if let Some(dead) = self.dead.get_mut(&location.segment) {
+            self.sizes.dead_bytes += Arc::make_mut(dead).insert(location.offset, location.length);
+        }
+    }
+
+    /// Returns whether the log refuses all writes.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Returns whether a rewrite is in progress.
+    pub fn is_rewriting(&self) -> bool {
+        self.rewriting.is_some()
+    }
+
+    /// Returns the total bytes of the records that are not dead.
+    pub fn live_bytes(&self) -> u64 {
+        let active = self.active.as_ref().map_or(0, |active| active.segment.record_bytes());
+        (self.sizes.record_bytes + active).saturating_sub(self.sizes.dead_bytes)
+    }
+
+    /// Returns the total bytes of all segments, including buffered records and files that wait for deletion.
+    pub fn disk_bytes(&self) -> u64 {
+        let active = self.active.as_ref().map_or(0, |active| active.segment.length());
+        let outputs: u64 =
+            self.rewriting.iter().flat_map(Rewriting::unplaced_outputs).map(|output| output.length()).sum();
+        self.sizes.file_bytes + active + outputs
+    }
+
+    /// Returns the total bytes of the files that can be deleted after the next checkpoint.
+    pub fn retired_bytes(&self) -> u64 {
+        self.sizes.retired_bytes
+    }
+
+    /// Records that the checkpoint for the latest sync is durable, and deletes the files that only older checkpoints
+    /// listed.
+    pub fn checkpointed(&mut self) -> Result<(), DiskError> {
+        self.release_files();
+        while self.delete_file()? {}
+        Ok(())
+    }
+
+    /// Works like [`Self::checkpointed`], but deletes nothing. A deletion can be slow, so the caller deletes the files
+    /// one at a time with [`Self::delete_file`].
+    pub fn release_files(&mut self) {
+        for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::NotNext) {
+            retired.named = Named::No;
+        }
+        self.leftovers.due.append(&mut self.leftovers.waiting);
+        self.measure();
+    }
+
+    /// Deletes one unused file, and returns whether there was such a file. The disk space is freed once no view holds
+    /// the segment.
+    pub fn delete_file(&mut self) -> Result<bool, DiskError> {
+        self.guarded(|log| {
+            let is_needed =
+                |segment: &Segment| log.rewriting.as_ref().is_some_and(|rewriting| rewriting.reads(segment));
+            let is_free = |retired: &Retired| retired.named == Named::No && !is_needed(&retired.segment);
+            let Some(position) = log.retired.iter().position(is_free) else {
+                let Some(path) = log.leftovers.due.pop() else { return Ok(false) };
+                return log.remove_file(path).map(|()| true);
+            };
+
+            let path = log.retired[position].segment.path().to_owned();
+            log.remove_file(path)?;
+            log.retired.remove(position).segment.deleted();
+            log.renew_view();
+            Ok(true)
+        })
+    }
+
+    /// Removes an unused file. If the file is still open, its removal is retried after the next checkpoint.
+    pub(super) fn remove_file(&mut self, path: String) -> Result<(), DiskError> {
+        if !is_removed(&path, self.disk.remove(&path))? {
+            self.leftovers.waiting.push(path);
+        }
+        Ok(())
+    }
+
+    /// Runs `act` unless an earlier operation has failed. After a failed write or sync, the contents of the files are
+    /// unknown, so the first error is final.
+    pub(super) fn guarded<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
+        if self.has_failed {
+            let source = io::Error::other("nothing more is written after the disk failed");
+            return Err(DiskError::io(&self.folder, source));
+        }
+        let outcome = act(self);
+        self.has_failed = outcome.is_err();
+        outcome
+    }
+
+    pub(super) fn ordered(&self) -> impl Iterator<Item = &Arc<Segment>> {
+        self.sealed.iter().chain(self.active.iter().map(|active| &active.segment))
+    }
+
+    pub(super) fn dead_bytes_of(&self, segment: &Segment) -> u64 {
+        self.dead.get(&segment.id()).map_or(0, |dead| dead.bytes())
+    }
+
+    pub(super) fn live_bytes_of(&self, segment: &Segment) -> u64 {
+        segment.record_bytes().saturating_sub(self.dead_bytes_of(segment))
+    }
+
+    pub(super) fn renew_view(&mut self) {
+        let retired = self.retired.iter().map(|retired| retired.segment.clone());
+        self.view = SegmentSet::new(&self.folder, self.ordered().cloned().collect(), retired);
+        self.measure();
+    }
+
+    pub(super) fn create_segment(&mut self) -> Result<Arc<Segment>, DiskError> {
+        let id = self.next_id;
+        self.next_id = id.checked_add(1).expect("fewer than 2^32 segments");
+        self.names_changed = true;
+        Segment::create(&*self.disk, &self.folder, id)
+    }
+
+    fn append_record(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<Location, DiskError> {
+        assert!(revision > self.last, "revision {revision:?} comes after {:?}", self.last);
+        let fields = key_fields(deletion, key_value).expect("a payload is an encoded mvccpb.KeyValue");
+        let length = (RECORD_OVERHEAD + key_value.len()) as u64;
+
+        let is_full = self.active.as_ref().is_some_and(|active| {
+            active.segment.record_bytes() > 0
+                && u64::from(active.segment.records_end()) + length > self.config.segment_bytes.into()
+        });
+        if is_full {
+            self.seal_active()?;
+        }
+        if self.active.is_none() {
+            let segment = self.create_segment()?;
+            self.dead.insert(segment.id(), Arc::default());
+            self.active = Some(Active { segment, footer: FooterBuilder::default(), synced_length: 0 });
+            self.renew_view();
+        }
+
+        let active = self.active.as_mut().expect("an active segment was made above");
+        let (offset, length) =
+            active.segment.append(revision.main, |buffer| encode(buffer, revision, deletion, key_value));
+        active.footer.push(revision, deletion, &fields, length);
+        self.last = revision;
+
+        if active.segment.buffered() >= self.config.buffer_bytes {
+            active.segment.flush()?;
+        }
+        Ok(Location { segment: active.segment.id(), offset, length })
+    }
+
+    /// Seals the active segment. The next record starts a new segment.
+    pub(super) fn seal_active(&mut self) -> Result<(), DiskError> {
+        if let Some(active) = self.active.take() {
+            let footer = active.footer.finish(active.segment.records_end());
+            let sealed = active.segment.seal(&footer);
+            self.sealed.push(active.segment.clone());
+            self.unsynced.push(active.segment);
+            self.measure();
+            sealed?;
+        }
+        Ok(())
+    }
+
+    fn begin_sync_all(&mut self) -> Result<Syncing, DiskError> {
+        let mut files = std::mem::take(&mut self.unsynced);
+        if let Some(active) = &mut self.active {
+            active.segment.flush()?;
+            if active.synced_length != active.segment.length() {
+                active.synced_length = active.segment.length();
+                files.push(active.segment.clone());
+            }
+        }
+        let names = std::mem::take(&mut self.names_changed).then(|| (self.disk.clone(), self.folder.clone()));
+
+        // The checkpoint for this sync does not list the segments that are retired so far.
+        for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::Yes) {
+            retired.named = Named::NotNext;
+        }
+
+        let dead = |segment: &Segment| self.dead.get(&segment.id()).cloned().unwrap_or_default();
+        let references = self.ordered().map(|segment| (segment.reference(), dead(segment))).collect();
+        Ok(Syncing { files, names, references })
+    }
+
+    /// Returns the same list of segments as [`Self::sync`], but makes nothing durable.
+    pub fn references(&self) -> Vec<SegmentRef> {
+        let dead = |segment: &Segment| self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
+        self.ordered().map(|segment| SegmentRef { dead_offsets: dead(segment), ..segment.reference() }).collect()
+    }
+}

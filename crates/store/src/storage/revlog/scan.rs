@@ -1,0 +1,172 @@
+//! Sequential reading of a segment's records in large blocks, and checks of whole segments that build on it.
+//!
+//! Every record is verified before it is returned, and a scan ends at its first error.
+
+use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
+use super::record::{FRAME_BYTES, Parts, decode, framed_length};
+use super::segment::{HEADER_BYTES, Segment};
+use crate::error::DiskError;
+use crate::storage::disk::Disk;
+use quorate_proto::quoratepb::SegmentRef;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Number of bytes read at a time. A longer record is read as a whole.
+const BLOCK_BYTES: usize = 256 << 10;
+
+/// A cursor over the records in a part of one segment, which reads them block by block.
+pub(crate) struct Blocks {
+    segment: Arc<Segment>,
+    position: u64,
+    end: u64,
+    block: Vec<u8>,
+    block_start: u64,
+}
+
+/// A verified record, borrowed from the current block.
+pub(crate) struct Verified<'a> {
+    pub(crate) offset: u32,
+    pub(crate) bytes: &'a [u8],
+    pub(crate) parts: Parts,
+}
+
+impl Verified<'_> {
+    pub(crate) fn payload(&self) -> &[u8] {
+        &self.bytes[self.parts.payload.clone()]
+    }
+}
+
+impl Blocks {
+    /// Creates a cursor over the records in `start..end`. Both offsets must be record boundaries.
+    pub(crate) fn new(segment: Arc<Segment>, start: u32, end: u64) -> Self {
+        Self { segment, position: start.into(), end, block: Vec::new(), block_start: start.into() }
+    }
+
+    pub(crate) fn next(&mut self) -> Option<Result<Verified<'_>, DiskError>> {
+        if self.position >= self.end {
+            return None;
+        }
+        let start = self.position;
+        match self.load() {
+            Ok((range, parts)) => Some(Ok(Verified { offset: start as u32, bytes: &self.block[range], parts })),
+            Err(error) => {
+                self.position = self.end;
+                Some(Err(error))
+            }
+        }
+    }
+
+    /// Verifies the next record and moves past it. Returns its range within the block and its decoded parts.
+    fn load(&mut self) -> Result<(Range<usize>, Parts), DiskError> {
+        let start = self.position;
+        let frame = self.ensure(FRAME_BYTES as u64)?;
+        let length = framed_length(&self.block[frame..]);
+        let from = self.ensure(length)?;
+        let range = from..from + length as usize;
+        let parts = decode(&self.block[range.clone()]).map_err(|what| self.segment.corrupt(start, what))?;
+        self.position += length;
+        Ok((range, parts))
+    }
+
+    /// Ensures that the block holds the next `count` bytes, and returns their offset within the block.
+    fn ensure(&mut self, count: u64) -> Result<usize, DiskError> {
+        let left = self.end - self.position;
+        if count > left {
+            let what = format!("a record of at least {count} bytes, expected at most {left}");
+            return Err(self.segment.corrupt(self.position, what));
+        }
+
+        if self.position + count > self.block_start + self.block.len() as u64 {
+            let wanted = count.max(left.min(BLOCK_BYTES as u64));
+            self.segment.read_into(self.position, wanted as usize, &mut self.block)?;
+            self.block_start = self.position;
+        }
+        Ok((self.position - self.block_start) as usize)
+    }
+}
+
+/// Appends verified records from the segment's file to `bytes`, starting at offset `start`. Copies as many whole
+/// records as fit into `room` bytes and lie before `end`. Returns the offset after the last copied record, which is
+/// `start` if the first record does not fit.
+pub(crate) fn copy_records(
+    segment: &Segment,
+    start: u64,
+    end: u64,
+    room: usize,
+    bytes: &mut Vec<u8>,
+) -> Result<u64, DiskError> {
+    let mut place = bytes.len();
+    segment.read_appending(start, room.min((end - start) as usize), bytes)?;
+
+    // Verify the whole records, then cut off the partial record that may follow them.
+    let mut position = start;
+    while let Some(frame) = bytes[place..].get(..FRAME_BYTES) {
+        let length = framed_length(frame) as usize;
+        let Some(record) = bytes[place..].get(..length) else { break };
+        decode(record).map_err(|what| segment.corrupt(position, what))?;
+        place += length;
+        position += length as u64;
+    }
+    bytes.truncate(place);
+    Ok(position)
+}
+
+/// Verifies the part of a segment that `reference` covers, so that damage is found before the bytes are sent to another
+/// member.
+pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<(), DiskError> {
+    let end = if reference.sealed { segment.records_end().into() } else { reference.length };
+    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
+    while let Some(record) = blocks.next() {
+        record?;
+    }
+    if reference.sealed && read_footer(segment)?.is_none() {
+        return Err(segment.corrupt(end, "a footer that is broken"));
+    }
+    Ok(())
+}
+
+/// Completes a sealed segment whose file ends with its last record: verifies the records, then writes and syncs their
+/// footer.
+pub(crate) fn complete_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
+    let segment = Segment::open(disk, folder, reference.id, reference.length)?;
+    rebuild_footer(&segment, reference).map(drop)
+}
+
+/// Returns whether a sealed segment's file has the expected length and an intact footer. This is sufficient for a log
+/// to open with the segment. The records are not verified.
+pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
+        reference.sealed && segment.written() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
+    })
+}
+
+/// Reads a whole segment file, and verifies every record and that the footer matches the records.
+pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
+    let segment = Segment::open(disk, folder, reference.id, reference.length)?;
+    let mut end = reference.length;
+    if reference.sealed {
+        let Some(footer) = read_footer(&segment)? else {
+            return Err(segment.corrupt(end, "a footer that is broken"));
+        };
+        end = footer.records_end.into();
+    }
+
+    let mut summary = Summary::default();
+    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
+    while let Some(record) = blocks.next() {
+        summary.push(&segment, &record?)?;
+    }
+
+    if reference.sealed {
+        let expected = summary.footer.finish(end as u32);
+        if segment.read(end, (reference.length - end) as usize)? != expected {
+            return Err(segment.corrupt(end, "a footer that does not belong to the records"));
+        }
+        if !summary.contents.are(&reference.contents) {
+            return Err(segment.corrupt(end, OTHER_RECORDS));
+        }
+    } else if segment.written() != reference.length {
+        return Err(segment.corrupt(segment.written(), "the end of the file, expected more records"));
+    }
+    Ok(())
+}

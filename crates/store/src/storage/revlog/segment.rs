@@ -1,0 +1,459 @@
+//! One segment file, which consists of a header, records and, once the segment is sealed, a footer.
+//!
+//! Appended records are buffered in memory, and readers never wait for a write to the file. To allow this, a segment's
+//! bytes lie in three consecutive places: the first `written` bytes are in the file, `frozen` holds the bytes that are
+//! being written, and `buffer` holds the bytes appended after those. Only the log's single writer moves bytes from
+//! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
+
+use super::condition::Condition;
+use super::contents::Contents;
+use super::record::{Location, Record, decode};
+use crate::error::DiskError;
+use crate::kv::encode::u32_at;
+use crate::storage::disk::{Disk, DiskFile};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_proto::quoratepb::SegmentRef;
+use std::io;
+use std::mem;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// The header's length, and the offset of the first record.
+pub(crate) const HEADER_BYTES: u32 = 16;
+const MAGIC: [u8; 4] = *b"QSEG";
+pub(crate) const FORMAT_VERSION: u32 = 1;
+/// Distance in bytes between marks, which are the offsets at which a scan can begin.
+const MARK_SPACING_BYTES: u32 = 64 << 10;
+const NAME_SUFFIX: &str = ".seg";
+/// The Unix error number for a disk block that cannot be read.
+const EIO: i32 = 5;
+
+/// Returns the path of a segment's file.
+pub(crate) fn segment_path(folder: &str, id: u32) -> String {
+    format!("{folder}/{id:016x}{NAME_SUFFIX}")
+}
+
+/// Returns whether a file name in the log's folder belongs to a segment.
+pub(crate) fn is_segment_name(name: &str) -> bool {
+    name.ends_with(NAME_SUFFIX)
+}
+
+/// Returns the id in a segment's file name, or `None` for any other name.
+pub(crate) fn segment_id(name: &str) -> Option<u32> {
+    u32::from_str_radix(name.strip_suffix(NAME_SUFFIX)?, 16).ok()
+}
+
+/// Returns the header with which a segment's file begins.
+pub(crate) fn encode_header(id: u32) -> [u8; HEADER_BYTES as usize] {
+    let mut header = [0; HEADER_BYTES as usize];
+    header[..4].copy_from_slice(&MAGIC);
+    header[4..8].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    header[8..12].copy_from_slice(&id.to_le_bytes());
+    let checksum = crc32c::crc32c(&header[..12]);
+    header[12..].copy_from_slice(&checksum.to_le_bytes());
+    header
+}
+
+/// The range of revisions in a segment, with a sparse index from revisions to offsets.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Span {
+    records: u64,
+    first_main: i64,
+    last_main: i64,
+    marks: Vec<Mark>,
+}
+
+/// An entry of the sparse index: the main revision and the offset of one record.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    main: i64,
+    offset: u32,
+}
+
+impl Span {
+    /// Adds the next record of the segment.
+    pub(crate) fn push(&mut self, main: i64, offset: u32) {
+        if self.records == 0 {
+            self.first_main = main;
+        }
+        let last_marked = self.marks.last().map_or(HEADER_BYTES, |mark| mark.offset);
+        if offset - last_marked >= MARK_SPACING_BYTES {
+            self.marks.push(Mark { main, offset });
+        }
+        self.records += 1;
+        self.last_main = main;
+    }
+
+    /// Returns the offset from which to scan for the first record at or above revision `from`, or `None` if there is no
+    /// such record.
+    fn start_of(&self, from: i64) -> Option<u32> {
+        if self.records == 0 || self.last_main < from {
+            return None;
+        }
+        if self.first_main >= from {
+            return Some(HEADER_BYTES);
+        }
+
+        // A mark may lie in the middle of a revision's records, so the scan must begin at a mark with an older
+        // revision.
+        let older = self.marks.partition_point(|mark| mark.main < from);
+        Some(self.marks[..older].last().map_or(HEADER_BYTES, |mark| mark.offset))
+    }
+}
+
+/// A segment, shared by the writer and all readers.
+pub(crate) struct Segment {
+    id: u32,
+    path: String,
+    file: Arc<dyn DiskFile>,
+    /// Number of the segment's bytes that are in the file. A flush stores it under the `state` lock, and readers may
+    /// load it without the lock.
+    written: AtomicU64,
+    state: Mutex<State>,
+    condition: Condition,
+    /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
+    is_deleted: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    span: Span,
+    records_end: u32,
+    is_sealed: bool,
+    /// Whether the segment is sealed and completely synced.
+    is_durable: bool,
+    contents: Contents,
+    /// Bytes that are being written to the file.
+    frozen: Arc<Vec<u8>>,
+    /// Bytes that were appended after those in `frozen`.
+    buffer: Vec<u8>,
+}
+
+impl State {
+    fn end(&self, written: u64) -> u64 {
+        written + (self.frozen.len() + self.buffer.len()) as u64
+    }
+
+    /// Copies the bytes of the range `offset..offset + target.len()` that are in memory to their position in `target`.
+    fn copy(&self, written: u64, offset: u64, target: &mut [u8]) {
+        let buffer_start = written + self.frozen.len() as u64;
+        for (start, bytes) in [(written, &**self.frozen), (buffer_start, &*self.buffer)] {
+            let low = offset.max(start);
+            let high = (offset + target.len() as u64).min(start + bytes.len() as u64);
+            if low < high {
+                target[(low - offset) as usize..(high - offset) as usize]
+                    .copy_from_slice(&bytes[(low - start) as usize..(high - start) as usize]);
+            }
+        }
+    }
+}
+
+impl Segment {
+    /// Creates an empty segment file. The header stays in memory until the first flush.
+    pub(crate) fn create(disk: &dyn Disk, folder: &str, id: u32) -> Result<Arc<Self>, DiskError> {
+        let path = segment_path(folder, id);
+        let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
+        Ok(Self::new(id, path, file, 0, encode_header(id).to_vec()))
+    }
+
+    /// Creates a segment that consists of `written` bytes in the file, followed by `buffer`.
+    fn new(id: u32, path: String, file: Arc<dyn DiskFile>, written: u64, buffer: Vec<u8>) -> Arc<Self> {
+        let state = Mutex::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
+        let written = AtomicU64::new(written);
+        let is_deleted = AtomicBool::new(false);
+        Arc::new(Self { id, path, file, written, state, condition: Condition::default(), is_deleted })
+    }
+
+    /// Opens an existing segment file, truncates it to at most `length` bytes, and verifies its header. The caller then
+    /// describes the records with `set_records`.
+    pub(crate) fn open(disk: &dyn Disk, folder: &str, id: u32, length: u64) -> Result<Arc<Self>, DiskError> {
+        let path = segment_path(folder, id);
+        let file = disk.open(&path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => {
+                DiskError::corrupt(&path, 0, "the checkpoint names this file, and it is not there")
+            }
+            _ => DiskError::io(&path, error),
+        })?;
+
+        let mut file_length = file.len().map_err(|error| DiskError::io(&path, error))?;
+        if file_length > length {
+            file.set_len(length).map_err(|error| DiskError::io(&path, error))?;
+            file_length = length;
+        }
+
+        let segment = Self::new(id, path, file, file_length, Vec::new());
+        segment.check_header()?;
+        Ok(segment)
+    }
+
+    fn check_header(&self) -> Result<(), DiskError> {
+        let header = self.read(0, HEADER_BYTES as usize)?;
+        let found = u32_at(&header, 4);
+        if header[..4] != MAGIC || crc32c::crc32c(&header[..12]) != u32_at(&header, 12) {
+            return Err(self.corrupt(0, "a segment header that is broken"));
+        }
+        if found != FORMAT_VERSION {
+            return Err(DiskError::Version { path: self.path.clone(), found, supported: FORMAT_VERSION });
+        }
+        if u32_at(&header, 8) != self.id {
+            return Err(self.corrupt(8, format!("segment {}, expected {}", u32_at(&header, 8), self.id)));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn id(&self) -> u32 {
+        self.id
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Returns what is known about damage to the file.
+    pub(crate) fn condition(&self) -> &Condition {
+        &self.condition
+    }
+
+    /// Records that the file was deleted.
+    pub(crate) fn deleted(&self) {
+        self.is_deleted.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.is_deleted.load(Ordering::Acquire)
+    }
+
+    /// Marks the segment as suspect and returns an error for the damage at `offset`.
+    pub(crate) fn corrupt(&self, offset: u64, what: impl Into<String>) -> DiskError {
+        self.condition.suspect();
+        DiskError::corrupt(&self.path, offset, what)
+    }
+
+    fn io(&self, error: io::Error) -> DiskError {
+        DiskError::io(&self.path, error)
+    }
+
+    /// Returns the offset at which the records end.
+    pub(crate) fn records_end(&self) -> u32 {
+        self.state.lock().records_end
+    }
+
+    /// Returns the total bytes of all records.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        u64::from(self.records_end() - HEADER_BYTES)
+    }
+
+    /// Returns the length of the segment, including the bytes that are still in memory.
+    pub(crate) fn length(&self) -> u64 {
+        let state = self.state.lock();
+        state.end(self.written.load(Ordering::Acquire))
+    }
+
+    /// Returns the number of the segment's bytes that are in the file.
+    pub(crate) fn written(&self) -> u64 {
+        self.written.load(Ordering::Acquire)
+    }
+
+    /// Returns the number of buffered bytes that wait for the next flush.
+    pub(crate) fn buffered(&self) -> usize {
+        self.state.lock().buffer.len()
+    }
+
+    /// Returns the reference by which a checkpoint lists this segment, without the dead records.
+    pub(crate) fn reference(&self) -> SegmentRef {
+        let state = self.state.lock();
+        SegmentRef {
+            id: self.id,
+            length: state.end(self.written.load(Ordering::Acquire)),
+            sealed: state.is_sealed,
+            dead_offsets: Bytes::new(),
+            contents: state.contents.encode(),
+        }
+    }
+
+    /// Returns a range of offsets that contains all records from revision `from` on, or `None` if there are none. The
+    /// range may begin with older records.
+    pub(crate) fn records_from(&self, from: i64) -> Option<Range<u32>> {
+        let state = self.state.lock();
+        Some(state.span.start_of(from)?..state.records_end)
+    }
+
+    /// Advises the operating system that the first `length` bytes will be read soon.
+    pub(crate) fn will_read(&self, length: u64) {
+        self.file.will_read(0, length);
+    }
+
+    /// Reads `length` bytes at `offset`, from the file or from memory.
+    pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
+        let mut bytes = Vec::new();
+        self.read_into(offset, length, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Reads like [`Self::read`], but replaces the contents of `bytes`, so that one buffer serves many reads.
+    pub(crate) fn read_into(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+        let end = offset + length as u64;
+        let mut in_file = length;
+
+        // The lock is needed only if a part of the range may still be in memory.
+        if end > self.written.load(Ordering::Acquire) {
+            let state = self.state.lock();
+            let written = self.written.load(Ordering::Acquire);
+            let known_end = state.end(written);
+            if end > known_end {
+                return Err(
+                    self.corrupt(known_end, format!("the end of the segment, expected {length} bytes at {offset}"))
+                );
+            }
+            bytes.resize(length, 0);
+            state.copy(written, offset, bytes);
+            in_file = usize::try_from(written.saturating_sub(offset)).map_or(length, |count| count.min(length));
+        }
+
+        bytes.resize(length, 0);
+        self.fill_from_file(&mut bytes[..in_file], offset)
+    }
+
+    /// Appends `length` bytes from `offset` to `bytes`. They must already be in the file.
+    pub(crate) fn read_appending(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+        let held = bytes.len();
+        bytes.resize(held + length, 0);
+        self.fill_from_file(&mut bytes[held..], offset)
+    }
+
+    /// Fills `target` from the file, substituting the repaired records that other members have supplied.
+    fn fill_from_file(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
+        if self.condition.is_patched() {
+            self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))
+        } else {
+            self.fill_as_it_is(target, offset)
+        }
+    }
+
+    /// Fills `target` with the raw bytes of the file, without substituting repaired records.
+    fn fill_as_it_is(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
+        let mut done = 0;
+        while done < target.len() {
+            let position = offset + done as u64;
+            match self.file.read_at(&mut target[done..], position) {
+                Ok(0) => return Err(self.corrupt(position, "the end of the file, expected more bytes")),
+                Ok(count) => done += count,
+                // A bad block is treated like any other broken record. It does not imply that writes to other blocks
+                // fail.
+                Err(error) if error.raw_os_error() == Some(EIO) => {
+                    return Err(self.corrupt(position, format!("a block that the disk cannot read ({error})")));
+                }
+                Err(error) => return Err(self.io(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a record's raw bytes from the file without verifying them, or `None` if the disk cannot read them.
+    pub(crate) fn read_as_it_is(&self, location: Location) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; location.length as usize];
+        self.fill_as_it_is(&mut bytes, location.offset.into()).ok().map(|()| bytes)
+    }
+
+    /// Reads and verifies the record at a location that the log has returned.
+    pub(crate) fn read_record(&self, location: Location) -> Result<Record, DiskError> {
+        let bytes = self.read(location.offset.into(), location.length as usize)?;
+        let parts = decode(&bytes).map_err(|what| self.corrupt(location.offset.into(), what))?;
+        let key_value = Bytes::from(bytes).slice(parts.payload);
+        Ok(Record { revision: parts.revision, deletion: parts.deletion, key_value })
+    }
+
+    /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.
+    /// Returns the record's offset and length. Only the log's writer may call this.
+    pub(crate) fn append(&self, main: i64, write: impl FnOnce(&mut Vec<u8>) -> u32) -> (u32, u32) {
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        assert!(!state.is_sealed, "a sealed segment never changes");
+
+        let offset = state.records_end;
+        let start = state.buffer.len();
+        let length = write(&mut state.buffer);
+        state.contents.push(&state.buffer[start..]);
+        state.span.push(main, offset);
+        state.records_end = offset.checked_add(length).expect("a segment is shorter than 4 GiB");
+        (offset, length)
+    }
+
+    /// Writes the buffered bytes to the file. Only the log's writer may call this.
+    pub(crate) fn flush(&self) -> Result<(), DiskError> {
+        let data = {
+            let mut state = self.state.lock();
+            if state.buffer.is_empty() {
+                return Ok(());
+            }
+            state.frozen = Arc::new(mem::take(&mut state.buffer));
+            state.frozen.clone()
+        };
+
+        // The lock is not held during the write. Readers find the bytes in `frozen` meanwhile.
+        let offset = self.written.load(Ordering::Acquire);
+        self.file.write_at(&data, offset).map_err(|error| self.io(error))?;
+
+        let mut state = self.state.lock();
+        state.frozen = Arc::default();
+        self.written.store(offset + data.len() as u64, Ordering::Release);
+        // Reuse the allocation for the next records.
+        if let Ok(mut buffer) = Arc::try_unwrap(data) {
+            buffer.clear();
+            state.buffer = buffer;
+        }
+        Ok(())
+    }
+
+    /// Writes the footer after the records. The segment never changes afterwards.
+    pub(crate) fn seal(&self, footer: &[u8]) -> Result<(), DiskError> {
+        self.flush()?;
+        let offset = self.written.load(Ordering::Acquire);
+        self.file.write_at(footer, offset).map_err(|error| self.io(error))?;
+        self.set_sealed(offset + footer.len() as u64);
+        Ok(())
+    }
+
+    /// Overwrites a broken footer with a rebuilt one, and syncs the file.
+    pub(crate) fn repair_footer(&self, footer: &[u8], offset: u32) -> Result<(), DiskError> {
+        self.file.write_at(footer, offset.into()).map_err(|error| self.io(error))?;
+        self.sync()?;
+        self.written.store(u64::from(offset) + footer.len() as u64, Ordering::Release);
+        Ok(())
+    }
+
+    fn set_sealed(&self, length: u64) {
+        let mut state = self.state.lock();
+        state.is_sealed = true;
+        state.contents.seal();
+        state.buffer = Vec::new();
+        state.span.marks.shrink_to_fit();
+        self.written.store(length, Ordering::Release);
+    }
+
+    /// Sets the description of the records after an existing segment was opened.
+    pub(crate) fn set_records(&self, span: Span, records_end: u32, is_sealed: bool, contents: Contents) {
+        let mut state = self.state.lock();
+        state.span = span;
+        state.records_end = records_end;
+        state.is_sealed = is_sealed;
+        // The segment comes from a checkpoint, which lists only durable data.
+        state.is_durable = is_sealed;
+        state.contents = contents;
+    }
+
+    /// Syncs the file. Bytes that are still buffered are not included.
+    pub(crate) fn sync(&self) -> Result<(), DiskError> {
+        let was_sealed = self.state.lock().is_sealed;
+        self.file.sync().map_err(|error| self.io(error))?;
+        self.state.lock().is_durable = was_sealed;
+        Ok(())
+    }
+
+    /// Returns whether the segment is sealed and completely synced.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.state.lock().is_durable
+    }
+}

@@ -1,0 +1,618 @@
+//! The write side of the store. A single owner applies the log entries in order and manages the files.
+//!
+//! A checkpoint holds an applied index together with exactly the records, leases, alarms and members that the entries
+//! up to this index produced. So the index and its effects always agree, even after a crash. The next start discards
+//! everything that was written after the checkpoint, and the later entries are applied again from the Raft log.
+
+pub mod checkpoint;
+pub mod record_repair;
+pub mod salvage;
+pub mod seed;
+
+use crate::apply::outcome::{Outcome, Reply, ReplyBody};
+use crate::apply::{AppliedCompaction, Applier};
+use crate::auth::AuthView;
+use crate::error::{DiskError, Error};
+use crate::meta::backup::Backup;
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::integrity::Round;
+use crate::meta::lease::Leases;
+use crate::meta::members::{Membership, decode_change};
+use crate::meta::quota::SHORTAGE;
+use crate::meta::times::Times;
+use crate::mvcc::compaction::Compaction;
+use crate::mvcc::compaction_hashes::CompactionHashes;
+use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
+use crate::reader::StoreReader;
+use crate::storage::damage::Damage;
+use crate::storage::disk::Disk;
+use crate::storage::export::Moment;
+use crate::storage::key_index::KeyIndex;
+use crate::storage::loading::{Loaded, Loading};
+pub use crate::storage::persist::BuiltSnapshot;
+use crate::storage::persist::{Home, Received, SnapshotSink};
+use crate::storage::revlog::{RevLog, RevLogConfig};
+use crate::v2;
+use crate::watch::{EventRecord, WatchHub};
+use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+use quorate_proto::etcdserverpb::{AlarmMember, Member};
+use quorate_proto::quoratepb::{Checkpoint, CommandBatch, ConfState, LeaseRecord};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+
+/// The most commands that are applied without releasing the lock. This keeps a reader's wait to about 100 microseconds.
+const COMMANDS_PER_TURN: usize = 64;
+/// The revision of an empty store, as in etcd.
+pub const FIRST_REVISION: i64 = 1;
+
+/// The seed that a cluster without initial data gets with its first log entry. No fingerprint of restored or imported
+/// data has this value.
+pub const EMPTY_SEED: u64 = 1;
+
+/// Settings that may differ between members.
+#[derive(Clone, Copy, Debug)]
+pub struct StoreConfig {
+    /// Segment and buffer sizes of the revision log.
+    pub revlog: RevLogConfig,
+}
+
+/// The initial contents of a new store. They must be the same on every member of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Bootstrap {
+    /// The initial members of the cluster.
+    pub members: Vec<Member>,
+    /// The Raft configuration of the initial members.
+    pub conf_state: ConfState,
+}
+
+/// A summary of the applied state, from which consensus resumes.
+#[derive(Clone, Debug, Default)]
+pub struct Position {
+    /// Index of the last applied entry; 0 for a new store.
+    pub applied_index: u64,
+    /// Term of the last applied entry.
+    pub applied_term: u64,
+    /// The voters and learners. A bootstrapping member already has its initial voters at index 0. A joining member has
+    /// none until it receives a snapshot.
+    pub conf_state: ConfState,
+    /// All existing leases.
+    pub leases: Vec<LeaseRecord>,
+    /// The table of members.
+    pub members: Membership,
+    /// The applied index if the store was received from another member and no entry was applied since; otherwise 0.
+    pub received_index: u64,
+    /// The cluster's feature level, which every member supports.
+    pub feature_level: FeatureLevel,
+    /// The clock of the v2 tree as of its latest command, in ns since 1970; `None` if the clock was never set.
+    pub v2_time_ns: Option<i64>,
+}
+
+/// The way to open a store that has broken segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnBroken {
+    Refuse,
+    Quarantine,
+}
+
+/// The single writer of the replicated state and its files.
+pub struct Store {
+    pub(crate) disk: Arc<dyn Disk>,
+    config: StoreConfig,
+    pub(crate) home: Home,
+    pub(crate) log: RevLog,
+    pub(crate) core: Arc<Core>,
+    hub: WatchHub,
+    pub(crate) conf_state: ConfState,
+    scratch: Vec<u8>,
+    /// The applied index at which the store was received from another member; 0 if it was not received.
+    pub(crate) received_index: u64,
+    pub(crate) bytes_since_checkpoint: u64,
+    pub(crate) is_checkpoint_under_way: bool,
+    compaction: Compaction,
+    unfinished: Option<Unfinished>,
+}
+
+/// A partly applied entry, whose next command needs a record that cannot be read.
+struct Unfinished {
+    index: u64,
+    /// Number of commands that are already applied.
+    done: usize,
+    outcome: Outcome,
+    compacted: Vec<AppliedCompaction>,
+}
+
+impl Store {
+    /// Opens the store in the folder `root`, or creates a new store there.
+    pub fn open(disk: Arc<dyn Disk>, root: &str, config: StoreConfig, bootstrap: Bootstrap) -> Result<Self, DiskError> {
+        Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
+    }
+
+    /// Opens the store like [`Self::open`], but tolerates broken segments if the cluster has other members that can
+    /// send a replacement.
+    ///
+    /// A store with broken segments opens quarantined and without records. The caller may then only receive and install
+    /// a snapshot. The broken files stay untouched until then.
+    pub fn open_to_repair(
+        disk: Arc<dyn Disk>,
+        root: &str,
+        config: StoreConfig,
+        bootstrap: Bootstrap,
+    ) -> Result<Self, DiskError> {
+        Self::open_or(disk, root, config, bootstrap, OnBroken::Quarantine)
+    }
+
+    fn open_or(
+        disk: Arc<dyn Disk>,
+        root: &str,
+        config: StoreConfig,
+        bootstrap: Bootstrap,
+        on_broken: OnBroken,
+    ) -> Result<Self, DiskError> {
+        let (home, checkpoint) = Home::open(disk.clone(), root)?;
+        let is_new = checkpoint.is_none();
+        if is_new {
+            home.ensure_new()?;
+        }
+
+        let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
+            revision: FIRST_REVISION,
+            compact_revision: -1,
+            v2: Some(v2::first_record(&bootstrap.members)),
+            members: bootstrap.members,
+            conf_state: Some(bootstrap.conf_state),
+            ..Checkpoint::default()
+        });
+
+        let (log, state, broken) = match load(&disk, &home, config, &checkpoint, None) {
+            Ok((log, state)) => (log, state, None),
+            Err(error @ DiskError::Corrupt { .. })
+                if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
+            {
+                let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
+                let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
+                let state = state_of(&checkpoint, &log, KeyIndex::new(), leases);
+                (log, state, Some(error))
+            }
+            Err(error) => return Err(error),
+        };
+
+        let revision = state.revision;
+        let compact_revision = state.compact_revision;
+        let core = Arc::new(Core {
+            applied_index: AtomicU64::new(state.applied_index),
+            revision: AtomicI64::new(revision),
+            feature_level: AtomicU32::new(state.feature_level.0),
+            auth_mark: AtomicU64::new(auth_mark(&state.auth)),
+            auth: RwLock::new(state.auth.clone()),
+            state: RwLock::new(state),
+            counters: Counters::default(),
+            corrupt: AtomicBool::new(false),
+            corrupt_reason: Mutex::new(None),
+            quarantined: AtomicBool::new(false),
+            damage: Mutex::default(),
+            installs: AtomicU64::new(0),
+            compaction_hashes: Mutex::new(CompactionHashes::default()),
+            compacted_revision: AtomicI64::new(compact_revision),
+            v2_hub: v2::Hub::default(),
+            v2_stats: v2::Stats::default(),
+        });
+        let hub = WatchHub::new(core.clone(), revision);
+        let mut store = Self {
+            disk,
+            config,
+            home,
+            log,
+            core,
+            hub,
+            conf_state: checkpoint.conf_state.unwrap_or_default(),
+            received_index: checkpoint.received_index,
+            scratch: Vec::new(),
+            bytes_since_checkpoint: 0,
+            is_checkpoint_under_way: false,
+            compaction: Compaction::resume(compact_revision),
+            unfinished: None,
+        };
+
+        let auth = store.core.auth.read().clone();
+        store.core.set_auth(&auth);
+        store.count_sizes();
+        if let Some(error) = broken {
+            store.quarantine(&error.to_string());
+        }
+        if is_new {
+            // The cluster's first members must be known at the next start even before anything is applied.
+            store.checkpoint()?;
+        }
+        Ok(store)
+    }
+
+    /// Rewrites the files that were broken or missing when the store was opened, and whose contents were read from a
+    /// redundant copy. Returns the errors that were found in them.
+    pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
+        let damaged = self.home.take_damaged();
+        if !damaged.is_empty() && !self.reader().is_quarantined() {
+            self.home.write_current()?;
+            self.checkpoint()?;
+        }
+        Ok(damaged)
+    }
+
+    /// Returns a handle that reads the store from any thread.
+    pub fn reader(&self) -> StoreReader {
+        StoreReader::new(self.core.clone(), self.hub.clone())
+    }
+
+    /// Returns `applied_index` if the store was received from another member at exactly this index, and otherwise 0.
+    pub(crate) fn received_index_at(&self, applied_index: u64) -> u64 {
+        if self.received_index == applied_index { applied_index } else { 0 }
+    }
+
+    /// Returns a summary of the applied state.
+    pub fn position(&self) -> Position {
+        let state = self.core.state.read();
+        Position {
+            applied_index: state.applied_index,
+            applied_term: state.applied_term,
+            conf_state: self.conf_state.clone(),
+            leases: state.leases.records(),
+            members: state.members.clone(),
+            received_index: self.received_index_at(state.applied_index),
+            feature_level: state.feature_level,
+            v2_time_ns: (state.v2.time_ns != 0).then_some(state.v2.time_ns),
+        }
+    }
+
+    /// Applies a log entry that holds a batch of commands. `wanted` returns whether the caller of a command id waits at
+    /// this member.
+    ///
+    /// After [`DiskError::Corrupt`], check [`Self::is_unfinished`]. If it is true, the failed command has changed
+    /// nothing. Repeat the call once the record is repaired, and it resumes at that command.
+    pub fn apply_commands(
+        &mut self,
+        index: u64,
+        term: u64,
+        batch: Bytes,
+        wanted: &dyn Fn(u64) -> bool,
+    ) -> Result<Outcome, DiskError> {
+        self.bytes_since_checkpoint += batch.len() as u64;
+        // Decoding should not fail: a member encoded the entry in this format, and the log's checksum has verified it.
+        let batch = CommandBatch::decode(batch)
+            .map_err(|error| DiskError::corrupt("log", index, format!("entry {index} is no command batch: {error}")))?;
+
+        let resumed = self.unfinished.take();
+        // The events from the first part of a resumed entry were dropped, so watchers read the whole entry from
+        // history.
+        let watched = resumed.is_none() && self.hub.is_watched();
+        let begun = Unfinished { index, done: 0, outcome: Outcome::default(), compacted: Vec::new() };
+        let Unfinished { index: begun_index, mut done, mut outcome, mut compacted } = resumed.unwrap_or(begun);
+        assert_eq!(begun_index, index, "an unfinished entry is finished before the next one");
+
+        let mut events: Vec<EventRecord> = Vec::new();
+        let mut turns = batch.commands[done..].chunks(COMMANDS_PER_TURN).peekable();
+        while let Some(commands) = turns.next() {
+            let mut state = self.core.state.write();
+            state.entry_begun = Some(state.boundary());
+            let mut applier = Applier {
+                core: &self.core,
+                state: &mut state,
+                log: &mut self.log,
+                events: watched.then_some(&mut events),
+                scratch: &mut self.scratch,
+                outcome: &mut outcome,
+                index,
+                term,
+                compacted: &mut compacted,
+            };
+
+            for command in commands {
+                let revision = applier.state.revision;
+                let applied = applier.apply(command, command.id != 0 && wanted(command.id));
+                if let Err(error) = applied {
+                    // The entry can be resumed only if the failed command has not written anything yet.
+                    if matches!(error, DiskError::Corrupt { .. }) && applier.state.revision == revision {
+                        self.core.broken(&error);
+                        self.unfinished = Some(Unfinished { index, done, outcome, compacted });
+                    }
+                    return Err(error);
+                }
+                done += 1;
+            }
+
+            if turns.peek().is_none() {
+                (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
+            }
+            self.core.revision.store(state.revision, Release);
+        }
+
+        for AppliedCompaction { previous, revision } in compacted {
+            self.compaction.add(previous, revision);
+        }
+        self.applied(index, term, watched.then_some(&mut events));
+        Ok(outcome)
+    }
+
+    /// Returns whether an entry is only partly applied, because a command needs a record that cannot be read. Until the
+    /// record is repaired and the entry is applied again, the caller must not apply other entries or make a checkpoint
+    /// or snapshot.
+    pub fn is_unfinished(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// Applies an entry that changes nothing.
+    pub fn apply_empty(&mut self, index: u64, term: u64) {
+        self.applied(index, term, Some(&mut Vec::new()));
+    }
+
+    /// Applies a membership change.
+    ///
+    /// `verdict` is the Raft configuration after the change, or the reason why the change was refused. `change` is the
+    /// encoded `Command` that requested it, and is empty if Raft made the change by itself. `is_local` returns whether
+    /// the caller of a command id waits at this member.
+    pub fn apply_members(
+        &mut self,
+        index: u64,
+        term: u64,
+        verdict: Result<ConfState, Error>,
+        change: &Bytes,
+        is_local: &dyn Fn(u64) -> bool,
+    ) -> Outcome {
+        self.bytes_since_checkpoint += change.len() as u64;
+        let (id, change) = decode_change(change.clone());
+        let mut outcome = Outcome::default();
+        {
+            let mut state = self.core.state.write();
+            state.entry_begun = Some(state.boundary());
+            if let Ok(conf_state) = &verdict {
+                let before = state.members.removed();
+                state.members.apply(change.as_ref(), conf_state);
+
+                // etcd keeps its members in the v2 tree, so each change of a member advances the v2 index.
+                let changed = change.as_ref().and_then(|change| change.member.as_ref()).map(|member| member.id);
+                if let Some(id) = changed.filter(|id| !state.members.is_removed(*id)) {
+                    state.v2.note_member(id);
+                }
+                for id in state.members.removed().into_iter().filter(|id| !before.contains(id)) {
+                    // A removal counts twice: etcd deletes the member's record and writes another that marks it as
+                    // removed.
+                    (0..2).for_each(|_| state.v2.note_member(id));
+                }
+
+                // Clear the alarms that the cluster raised for members that have left.
+                let gone = |state: &State, id: u64| id != 0 && state.members.get(id).is_none();
+                let stale: Vec<_> =
+                    state.own_alarms.iter().copied().filter(|alarm| gone(&state, alarm.member_id)).collect();
+                for alarm in stale {
+                    state.own_alarms.remove(&alarm);
+                    state.alarms.remove(&alarm);
+                    outcome.alarms_changed = true;
+                }
+
+                let members = state.members.to_vec();
+                state.digest(&members.iter().flat_map(Message::encode_to_vec).collect::<Vec<u8>>());
+            }
+
+            outcome.members_changed = verdict.is_ok();
+            if id != 0 && is_local(id) {
+                let reply = verdict
+                    .as_ref()
+                    .map_err(Error::clone)
+                    .map(|_| Reply { revision: state.revision, body: ReplyBody::Members(state.members.to_vec()) });
+                outcome.replies.push((id, reply));
+            }
+        }
+
+        if let Ok(conf_state) = verdict {
+            self.conf_state = conf_state;
+        }
+        self.applied(index, term, Some(&mut Vec::new()));
+        outcome
+    }
+
+    /// Finishes an entry. Watchers get its events before the applied index is published, and so before any caller gets
+    /// its reply.
+    fn applied(&mut self, index: u64, term: u64, events: Option<&mut Vec<EventRecord>>) {
+        let revision = {
+            let mut state = self.core.state.write();
+            (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
+            // Only a cluster without initial data applies entry 1. Restored and imported stores begin at a later entry.
+            if index == 1 && state.seed == 0 {
+                state.seed = EMPTY_SEED;
+            }
+            state.revision
+        };
+
+        self.hub.publish(revision, events);
+        self.core.applied_index.store(index, Release);
+        self.count_sizes();
+    }
+
+    /// Updates the sizes and the shortage flag that readers load without the lock.
+    fn count_sizes(&mut self) {
+        let counters = &self.core.counters;
+        // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
+        // both as disk bytes and as live bytes.
+        let (beside_log, is_short) = {
+            let state = self.core.state.read();
+            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == SHORTAGE))
+        };
+        let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
+
+        counters.disk_bytes.store(self.log.disk_bytes() + beside_log, Relaxed);
+        counters.is_short.store(is_short, Relaxed);
+        counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
+    }
+
+    /// Returns the bytes of the entries applied since the latest checkpoint began. A restart would have to apply these
+    /// entries again.
+    pub fn bytes_since_checkpoint(&self) -> u64 {
+        self.bytes_since_checkpoint
+    }
+
+    /// Returns a snapshot of the current state, which can be sent while more entries are applied. This needs no disk
+    /// access or fsync, because every applied entry is already durable in the logs of a quorum.
+    pub fn snapshot(&self) -> BuiltSnapshot {
+        BuiltSnapshot { checkpoint: self.checkpoint_of(self.log.references()), segments: self.log.view() }
+    }
+
+    /// Returns a snapshot of the current state for a backup.
+    pub fn moment(&self) -> Moment {
+        Moment { snapshot: self.snapshot(), compacted_revision: self.core.compacted_revision.load(Acquire) }
+    }
+
+    /// Begins to receive a snapshot into a separate folder. The current store stays in use.
+    pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
+        self.home.receive(self.log.view(), !self.core.corrupt.load(Acquire))
+    }
+
+    /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
+    /// v2 watches end.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a checkpoint is being written, because its files would be removed during the write.
+    pub fn install(&mut self, received: Received) -> Result<(), DiskError> {
+        assert!(!self.is_checkpoint_under_way, "a store is replaced when its checkpoint has ended");
+
+        self.home.promote(&received)?;
+        let Received { checkpoint, loading, .. } = received;
+        let (log, state) = load(&self.disk, &self.home, self.config, &checkpoint, loading)?;
+        let revision = state.revision;
+        let applied_index = state.applied_index;
+
+        self.unfinished = None;
+        self.compaction = Compaction::resume(state.compact_revision);
+        self.core.compacted_revision.store(state.compact_revision, Release);
+        *self.core.compaction_hashes.lock() = CompactionHashes::default();
+        self.log = log;
+        {
+            // The pending repairs refer to the old store's files, so they are dropped together with the old state.
+            let mut damage = self.core.damage.lock();
+            let mut shared = self.core.state.write();
+            self.core.set_auth(&state.auth);
+            self.core.feature_level.store(state.feature_level.0, Relaxed);
+            *shared = state;
+            *damage = Damage::default();
+            self.core.installs.fetch_add(1, Release);
+        }
+
+        self.core.corrupt.store(false, Release);
+        self.core.quarantined.store(false, Release);
+        *self.core.corrupt_reason.lock() = None;
+        self.conf_state = checkpoint.conf_state.unwrap_or_default();
+        self.received_index = checkpoint.received_index;
+        self.bytes_since_checkpoint = 0;
+
+        self.core.revision.store(revision, Release);
+        self.hub.reset(revision);
+        self.core.v2_hub.end_all();
+        self.core.applied_index.store(applied_index, Release);
+        self.count_sizes();
+        Ok(())
+    }
+
+    /// Quarantines the store: no data may be served to clients until a snapshot is installed. Readers report `reason`,
+    /// unless an earlier reason is already recorded.
+    pub fn quarantine(&self, reason: &str) {
+        self.core.corrupt_reason.lock().get_or_insert_with(|| reason.to_owned());
+        self.core.corrupt.store(true, Release);
+        self.core.quarantined.store(true, Release);
+    }
+
+    /// Does one bounded step of background work: deletes an obsolete file, or advances compaction. Returns whether
+    /// there is more to do.
+    pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
+        let more = self.delete_file()? || self.compaction.step(&self.core, &mut self.log, bytes_max)?;
+        self.count_sizes();
+        Ok(more)
+    }
+
+    /// Returns the bytes of memory that compacted versions still occupy. Only [`Self::give_back`] frees this memory.
+    pub fn spent_bytes(&self) -> usize {
+        self.compaction.spent.bytes()
+    }
+
+    /// Frees about `bytes` of the memory that [`Self::spent_bytes`] reports.
+    pub fn give_back(&mut self, bytes: usize) {
+        self.compaction.spent.give_back(bytes);
+    }
+
+    /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
+    /// after records were repaired, or after broken records turned out to be unneeded.
+    ///
+    /// The old files are deleted after the next checkpoint. After a crash before that checkpoint, the store opens with
+    /// the old, damaged files.
+    pub fn renew(&mut self) {
+        self.compaction.look_for_files();
+    }
+
+    /// Makes the next steps of [`Self::maintain`] reclaim dead space even in segments that are mostly live. Normally a
+    /// segment is rewritten only when half of it is dead.
+    pub fn defragment(&mut self) {
+        self.compaction.defragment();
+    }
+
+    /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
+    /// is skipped if an entry is only partly applied.
+    pub fn close(mut self) -> Result<(), DiskError> {
+        if self.unfinished.is_some() { Ok(()) } else { self.checkpoint().map(|_| ()) }
+    }
+}
+
+fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<Alarm> {
+    alarms.iter().map(|alarm| Alarm { member_id: alarm.member_id, kind: alarm.alarm }).collect()
+}
+
+/// Loads the revision log and the state that a checkpoint describes. `ahead` holds the segments of a snapshot that were
+/// already read as they arrived.
+fn load(
+    disk: &Arc<dyn Disk>,
+    home: &Home,
+    config: StoreConfig,
+    checkpoint: &Checkpoint,
+    ahead: Option<Loading>,
+) -> Result<(RevLog, State), DiskError> {
+    let loading = match ahead {
+        Some(loading) => loading,
+        None => {
+            let mut loading = Loading::begin(disk.clone(), &home.folder(), checkpoint);
+            checkpoint.segments.iter().try_for_each(|reference| loading.read(reference))?;
+            loading
+        }
+    };
+
+    let Loaded { log, index, leases } = loading.finish(config.revlog)?;
+    let state = state_of(checkpoint, &log, index, leases);
+    Ok((log, state))
+}
+
+/// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.
+fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leases) -> State {
+    State {
+        index,
+        view: log.view(),
+        revision: checkpoint.revision.max(FIRST_REVISION),
+        compact_revision: checkpoint.compact_revision,
+        leases,
+        alarms: alarm_set(&checkpoint.alarms),
+        own_alarms: alarm_set(&checkpoint.own_alarms),
+        digest_round: Round::load(checkpoint.digest_round.as_ref()),
+        times: Times::load(&checkpoint.time_marks),
+        backup: Backup::load(checkpoint.backup.as_ref()),
+        entry_begun: None,
+        members: Membership::load(checkpoint),
+        feature_level: FeatureLevel(checkpoint.feature_level),
+        cluster_version: checkpoint.cluster_version.clone(),
+        downgrade_target: checkpoint.downgrade_target.clone(),
+        auth: Arc::new(AuthView::load(checkpoint.auth.as_ref())),
+        v2: v2::Tree::load(checkpoint.v2.as_ref()),
+        digest: checkpoint.digest,
+        seed: checkpoint.seed,
+        bump_marker: checkpoint.bump_marker,
+        applied_index: checkpoint.applied_index,
+        applied_term: checkpoint.applied_term,
+    }
+}
