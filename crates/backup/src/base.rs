@@ -2,9 +2,9 @@
 //!
 //! Owns both ways. Invariant: a copy is made while the store goes on, of one moment.
 
-use crate::depot::{Depot, DepotError};
 use crate::names::{BaseName, Name, folder};
 use crate::piece::{PieceError, Press, kind_of, put_message, take_message};
+use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::backup_piece::Kind;
@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 4 << 20;
 pub enum BaseError {
     /// The place did not take it.
     #[error(transparent)]
-    Depot(#[from] DepotError),
+    ObjectStorage(#[from] StorageError),
     /// The store could not be read.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -30,7 +30,7 @@ pub enum BaseError {
 
 /// Uploads a moment of the store, which was taken before `unix_s` ended. Returns the object's length.
 pub fn write(
-    depot: &dyn Depot,
+    storage: &dyn ObjectStorage,
     order: &BackupOrder,
     cluster_id: u64,
     moment: &Moment,
@@ -39,12 +39,12 @@ pub fn write(
 ) -> Result<u64, BaseError> {
     let checkpoint = moment.checkpoint();
     let (index, revision, digest) = (checkpoint.applied_index, checkpoint.revision, checkpoint.digest);
-    let mut upload = depot.begin(&Name::Base(BaseName { index, revision, unix_s }).path(&folder(order)))?;
+    let mut upload = storage.begin(&Name::Base(BaseName { index, revision, unix_s }).path(&folder(order)))?;
     let (run, first, last) = (order.run, index, index);
     let head = BackupPiece { run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
 
     let (mut number, mut bytes) = (0, 0);
-    let mut put = |kind: Kind, raw: &[u8]| -> Result<(), DepotError> {
+    let mut put = |kind: Kind, raw: &[u8]| -> Result<(), StorageError> {
         let piece = press.make(BackupPiece { kind: kind as i32, number, ..head.clone() }, raw);
         number += 1;
         bytes += piece.len() as u64;

@@ -3,9 +3,9 @@
 //! The uploader, `status`, `list`, `verify`, `restore` and `prune` all go by [`Run::stretches`]. Invariant: a moment is offered
 //! only if a copy of the store and all of the log between them are there.
 
-use crate::depot::{Depot, DepotError, Listed};
 use crate::manifest;
 use crate::names::{self, BaseName, LogName, Name, run_of};
+use crate::storage::{Listed, ObjectStorage, StorageError};
 use quorate_proto::quoratepb::BackupManifest;
 use quorate_store::meta::times::after;
 use std::collections::BTreeMap;
@@ -76,14 +76,14 @@ pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
     runs
 }
 
-/// All orders in a depot with their manifests, oldest first.
-pub fn survey(depot: &dyn Depot) -> Result<Vec<Run>, DepotError> {
-    let mut runs = runs(depot.list("")?);
+/// All orders in an object storage with their manifests, oldest first.
+pub fn survey(storage: &dyn ObjectStorage) -> Result<Vec<Run>, StorageError> {
+    let mut runs = runs(storage.list("")?);
     for run in &mut runs {
-        let (listed_end, manifest) = (run.end(), manifest::read(depot, &run.folder)?);
+        let (listed_end, manifest) = (run.end(), manifest::read(storage, &run.folder)?);
         // The members may have uploaded more since the listing.
         if manifest.as_ref().is_some_and(|manifest| manifest.index > listed_end) {
-            *run = list(depot, &run.folder)?;
+            *run = list(storage, &run.folder)?;
         }
         run.manifest = manifest;
     }
@@ -91,8 +91,8 @@ pub fn survey(depot: &dyn Depot) -> Result<Vec<Run>, DepotError> {
 }
 
 /// The objects of one order, without its manifest.
-pub fn list(depot: &dyn Depot, folder: &str) -> Result<Run, DepotError> {
-    let found = runs(depot.list(folder)?).into_iter().find(|run| run.folder == folder);
+pub fn list(storage: &dyn ObjectStorage, folder: &str) -> Result<Run, StorageError> {
+    let found = runs(storage.list(folder)?).into_iter().find(|run| run.folder == folder);
     Ok(found.unwrap_or_else(|| Run { folder: folder.to_owned(), ..Run::default() }))
 }
 

@@ -24,7 +24,7 @@ pub enum Target {
 
 /// What is asked of a backup.
 #[derive(Clone, Debug)]
-pub struct Wish {
+pub struct Selector {
     /// The moment.
     pub target: Target,
     /// The beginning of an order's name; empty: any.
@@ -52,7 +52,7 @@ pub struct Plan {
     pub others: Option<String>,
 }
 
-impl Wish {
+impl Selector {
     /// For a moment of any order.
     pub fn new(target: Target, now_s: i64) -> Self {
         Self { target, order: String::new(), now_s, excluded: BTreeSet::new() }
@@ -228,7 +228,7 @@ mod tests {
     }
 
     fn base_for(runs: &[Run], target: Target) -> Result<u64, String> {
-        Wish::new(target, 10_000).plan(runs).map(|plan| plan.base.index)
+        Selector::new(target, 10_000).plan(runs).map(|plan| plan.base.index)
     }
 
     #[test]
@@ -262,8 +262,9 @@ mod tests {
     #[test]
     fn a_time_after_the_end_is_doubted_or_refused() {
         let mut runs = [told(run_in(FOLDER, &[base(10), log(11, 20)]), 1, 900)];
-        let is_doubted =
-            |runs: &[Run], unix_s| Wish::new(Target::Time(unix_s), 0).plan(runs).map(|plan| plan.doubt.is_some()).ok();
+        let is_doubted = |runs: &[Run], unix_s| {
+            Selector::new(Target::Time(unix_s), 0).plan(runs).map(|plan| plan.doubt.is_some()).ok()
+        };
         assert_eq!([900, 930, 1_000].map(|unix_s| is_doubted(&runs, unix_s)), [Some(false), Some(true), None]);
 
         runs[0].manifest.as_mut().unwrap().has_ended = true;
@@ -275,7 +276,7 @@ mod tests {
         let second = told(run_in(LATER, &[base(50)]), 2, 9_000);
         let first = |covered_unix_s| told(run_in(FOLDER, &[base(10)]), 1, covered_unix_s);
 
-        let plan = Wish::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
+        let plan = Selector::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
         assert!(plan.base.index == 50 && plan.others.is_some());
 
         let restored = [
@@ -286,13 +287,13 @@ mod tests {
 
         let both = [first(600), second.clone()];
         assert!(base_for(&both, Target::End).unwrap_err().contains("several clusters"));
-        let chosen = Wish { order: FOLDER.to_owned(), ..Wish::new(Target::End, 10_000) };
+        let chosen = Selector { order: FOLDER.to_owned(), ..Selector::new(Target::End, 10_000) };
         assert_eq!(chosen.plan(&both).unwrap().base.index, 10);
 
         let forked = [first(600), told(run_in(LATER, &[base(50)]), 1, 9_000)];
         assert!(base_for(&forked, Target::End).unwrap_err().contains("several clusters"));
 
-        let not_heard_of_yet = Wish::new(Target::End, 510).plan(&[first(490), second]);
+        let not_heard_of_yet = Selector::new(Target::End, 510).plan(&[first(490), second]);
         assert!(not_heard_of_yet.is_err());
     }
 }

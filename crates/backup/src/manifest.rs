@@ -2,9 +2,9 @@
 //!
 //! Without it nobody could tell that the newest objects are gone, or that an idle cluster was still backed up.
 
-use crate::depot::{Depot, DepotError};
 use crate::names::{self, run_of};
 use crate::piece::{Pieces, Press};
+use crate::storage::{ObjectStorage, StorageError};
 use prost::Message;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupManifest, BackupPiece};
@@ -15,8 +15,8 @@ use rand::rngs::StdRng;
 pub const SILENCE_S_MAX: i64 = 60;
 
 /// Reads the manifest in an order's folder; `None`: it is missing or damaged.
-pub fn read(depot: &dyn Depot, folder: &str) -> Result<Option<BackupManifest>, DepotError> {
-    let Some(bytes) = depot.get(&names::manifest(folder))? else { return Ok(None) };
+pub fn read(storage: &dyn ObjectStorage, folder: &str) -> Result<Option<BackupManifest>, StorageError> {
+    let Some(bytes) = storage.get(&names::manifest(folder))? else { return Ok(None) };
     let mut pieces = Pieces::new(None);
     pieces.add(&bytes);
 
@@ -25,10 +25,10 @@ pub fn read(depot: &dyn Depot, folder: &str) -> Result<Option<BackupManifest>, D
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
-pub(crate) fn write(depot: &dyn Depot, folder: &str, manifest: &BackupManifest) -> Result<(), DepotError> {
+pub(crate) fn write(storage: &dyn ObjectStorage, folder: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
     let (kind, run) = (Kind::Manifest as i32, run_of(folder).unwrap_or(0));
     let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
     // Without a key, nothing is drawn.
     let mut press = Press { key: None, random: StdRng::seed_from_u64(0) };
-    depot.put(&names::manifest(folder), press.make(head, &manifest.encode_to_vec()))
+    storage.put(&names::manifest(folder), press.make(head, &manifest.encode_to_vec()))
 }

@@ -2,10 +2,10 @@
 //!
 //! Restores and read-backs share this, so an object that passes one passes the other.
 
-use crate::depot::{Depot, DepotError, Listed, Part};
 use crate::key::Key;
 use crate::names::{Name, run_of};
 use crate::piece::{PieceError, Pieces, kind_of};
+use crate::storage::{Listed, ObjectStorage, Part, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::BackupPiece;
 use quorate_proto::quoratepb::backup_piece::Kind;
@@ -104,10 +104,10 @@ impl ReadBack {
     }
 
     /// Reads the next part. Returns the verdict as soon as there is one.
-    pub fn step(&mut self, depot: &dyn Depot) -> Result<Option<Result<(), PieceError>>, DepotError> {
+    pub fn step(&mut self, storage: &dyn ObjectStorage) -> Result<Option<Result<(), PieceError>>, StorageError> {
         let range = self.offset..self.offset + self.step_bytes();
         if !range.is_empty() {
-            for bytes in depot.read(vec![Part { name: self.object.name.clone(), range: range.clone() }]) {
+            for bytes in storage.read(vec![Part { name: self.object.name.clone(), range: range.clone() }]) {
                 self.reader.add(&bytes?);
             }
         }

@@ -217,7 +217,7 @@ impl Replay {
         if commands.is_empty() {
             replay::apply(store, entry)?;
         }
-        self.judge(is_met || state_of(store) == noted, noted.1)
+        self.check_digest(is_met || state_of(store) == noted, noted.1)
     }
 
     /// Compares the store with what the uploader had behind a piece.
@@ -231,10 +231,10 @@ impl Replay {
             self.unmatched = Some(noted);
             return Ok(());
         }
-        self.judge(noted == restored, head.revision)
+        self.check_digest(noted == restored, head.revision)
     }
 
-    fn judge(&mut self, is_equal: bool, revision: i64) -> Result<(), Stop> {
+    fn check_digest(&mut self, is_equal: bool, revision: i64) -> Result<(), Stop> {
         self.reached.compared += 1;
         self.reached.differing += u64::from(!is_equal);
         if is_equal || self.accepts_differences { Ok(()) } else { Err(Stop::Differs(revision)) }

@@ -5,12 +5,12 @@
 use crate::base::Reading;
 use crate::catalog::{self, Run};
 use crate::choice::{Plan, Target};
-use crate::depot::{Depot, DepotError, Listed};
 use crate::key::Key;
 use crate::names::Name;
 use crate::object::{ObjectReader, parts};
 use crate::piece::PieceError;
 use crate::replay::{Replay, Stop};
+use crate::storage::{Listed, ObjectStorage, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint};
 use quorate_store::error::DiskError;
@@ -38,7 +38,7 @@ pub type Progress<'a> = dyn FnMut(u64) + 'a;
 pub enum ReadError {
     /// The place does not give it.
     #[error(transparent)]
-    Depot(#[from] DepotError),
+    ObjectStorage(#[from] StorageError),
     /// An object is not as it was written, or needs another key.
     #[error("{name}: {reason}")]
     Object {
@@ -60,7 +60,7 @@ pub enum ReadError {
 
 /// A backup that is read.
 pub struct Source<'a> {
-    depot: &'a dyn Depot,
+    storage: &'a dyn ObjectStorage,
     key: Option<Key>,
     plan: &'a Plan,
     accepts_differences: bool,
@@ -68,8 +68,8 @@ pub struct Source<'a> {
 
 impl<'a> Source<'a> {
     /// What a plan names.
-    pub fn new(depot: &'a dyn Depot, key: Option<Key>, plan: &'a Plan) -> Self {
-        Self { depot, key, plan, accepts_differences: false }
+    pub fn new(storage: &'a dyn ObjectStorage, key: Option<Key>, plan: &'a Plan) -> Self {
+        Self { storage, key, plan, accepts_differences: false }
     }
 
     /// Goes on where the restored store is another one than the uploader had. That member may have been the wrong one.
@@ -132,7 +132,7 @@ impl<'a> Source<'a> {
         let is_reached = loop {
             let before = replay.position(store);
             match self.replay_listed(&run, store, &mut replay, &mut done, progress) {
-                Err(ReadError::Depot(error)) => {
+                Err(ReadError::ObjectStorage(error)) => {
                     attempts = if replay.position(store) == before { attempts + 1 } else { 0 };
                     if attempts >= ATTEMPTS_MAX {
                         return Err(error.into());
@@ -153,11 +153,11 @@ impl<'a> Source<'a> {
     }
 
     /// The order as it is now, without the objects that the plan leaves out.
-    fn list_again(&self) -> Result<Run, DepotError> {
+    fn list_again(&self) -> Result<Run, StorageError> {
         let planned = &self.plan.run;
         let usable: std::collections::BTreeSet<String> =
             planned.names().map(|name| name.path(&planned.folder)).collect();
-        let listed = catalog::list(self.depot, &planned.folder)?;
+        let listed = catalog::list(self.storage, &planned.folder)?;
         Ok(listed.only(|path| usable.contains(path) || !planned.objects.contains_key(path)))
     }
 
@@ -191,7 +191,7 @@ impl<'a> Source<'a> {
         progress: &mut Progress<'_>,
         mut take: impl FnMut(&BackupPiece, Bytes) -> Result<(), Stop>,
     ) -> Result<bool, ReadError> {
-        let mut fetched = self.depot.read(objects.iter().flat_map(|object| parts(object)).collect());
+        let mut fetched = self.storage.read(objects.iter().flat_map(|object| parts(object)).collect());
         for object in objects {
             let damaged = |reason| ReadError::Object { name: object.name.clone(), reason };
             let mut reader = ObjectReader::new(&object.name, self.key.clone());

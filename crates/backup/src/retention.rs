@@ -4,9 +4,9 @@
 //! lineage.
 
 use crate::catalog::{Run, survey};
-use crate::depot::{Depot, DepotError};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{self, BaseName, LogName, Name};
+use crate::storage::{ObjectStorage, StorageError};
 use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +24,15 @@ pub struct Pruned {
     /// The keys of the lineage's orders that stay, oldest first.
     pub key_ids: Vec<u64>,
     /// Why some objects are still there.
-    pub failure: Option<DepotError>,
+    pub failure: Option<StorageError>,
 }
 
 /// Removes what need not be kept of a running order, and of the earlier orders of its lineage. `now_s` is `None` while the clocks are
 /// in doubt: then nothing is old.
-pub fn prune(depot: &dyn Depot, order: &BackupOrder, now_s: Option<i64>) -> Result<Pruned, DepotError> {
+pub fn prune(storage: &dyn ObjectStorage, order: &BackupOrder, now_s: Option<i64>) -> Result<Pruned, StorageError> {
     let (retention, folder) = (order.retention.unwrap_or(DEFAULT), names::folder(order));
     let mut pruned = Pruned::default();
-    let runs = survey(depot)?;
+    let runs = survey(storage)?;
     // Until this order has a copy, an earlier one is all that there is.
     let has_copy = runs.iter().any(|run| run.folder == folder && !run.sound().bases.is_empty());
     for run in runs.iter().filter(|run| run.lineage() == names::lineage(order)) {
@@ -42,7 +42,7 @@ pub fn prune(depot: &dyn Depot, order: &BackupOrder, now_s: Option<i64>) -> Resu
         if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {
             pruned.key_ids.push(key_id);
         }
-        match depot.remove(&gone) {
+        match storage.remove(&gone) {
             Ok(()) => pruned.objects += gone.len(),
             Err(error) => pruned.failure = Some(error),
         }
@@ -123,7 +123,7 @@ fn last_moments(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseNa
 mod tests {
     use super::*;
     use crate::catalog::tests::{FOLDER, base, log, run_in};
-    use crate::depot::Listed;
+    use crate::storage::Listed;
     use quorate_proto::quoratepb::BackupManifest;
 
     /// A change a minute for 20 days, in objects of ten minutes, and a copy of the store every seven hours.

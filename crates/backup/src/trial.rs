@@ -1,6 +1,6 @@
 //! Proves that a member can use a place: it finds what another member wrote there, and can write, list, read and remove.
 
-use crate::depot::{Depot, DepotError};
+use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::BackupTrial;
 
@@ -14,30 +14,30 @@ fn contents(name: &str) -> Bytes {
 }
 
 /// Leaves the object that all members must find.
-pub fn begin(depot: &dyn Depot, trial: &BackupTrial) -> Result<(), DepotError> {
-    depot.put(&beacon(trial), contents(&beacon(trial)))
+pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
+    storage.put(&beacon(trial), contents(&beacon(trial)))
 }
 
 /// One member's part.
-pub fn take_part(depot: &dyn Depot, trial: &BackupTrial, member: u64) -> Result<(), DepotError> {
-    let failed = |text: &str| Err(DepotError(text.to_owned()));
-    if depot.get(&beacon(trial))? != Some(contents(&beacon(trial))) {
+pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
+    let failed = |text: &str| Err(StorageError(text.to_owned()));
+    if storage.get(&beacon(trial))? != Some(contents(&beacon(trial))) {
         return failed("it does not find what another member wrote there: all members need the same folder or bucket");
     }
 
     let name = format!("{}-{member:x}", beacon(trial));
-    depot.put(&name, contents(&name))?;
-    let listed = depot.list(&format!("{}/trial", trial.folder));
-    let read = depot.get(&name);
-    depot.remove(std::slice::from_ref(&name))?;
+    storage.put(&name, contents(&name))?;
+    let listed = storage.list(&format!("{}/trial", trial.folder));
+    let read = storage.get(&name);
+    storage.remove(std::slice::from_ref(&name))?;
 
     if !listed?.iter().any(|object| object.name == name) || read? != Some(contents(&name)) {
         return failed("it does not get back what it wrote there");
     }
-    if depot.get(&name)?.is_some() { failed("what it removes stays there") } else { Ok(()) }
+    if storage.get(&name)?.is_some() { failed("what it removes stays there") } else { Ok(()) }
 }
 
 /// Removes what [`begin`] left.
-pub fn end(depot: &dyn Depot, trial: &BackupTrial) -> Result<(), DepotError> {
-    depot.remove(&[beacon(trial)])
+pub fn end(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
+    storage.remove(&[beacon(trial)])
 }

@@ -70,7 +70,7 @@ pub(crate) async fn run_until(
     let [program, ..] = words else { return Ok(true) };
     let mut child = start(words, variables)?;
     tokio::select! {
-        status = child.wait() => judge(program, status).map(|()| true),
+        status = child.wait() => check_status(program, status).map(|()| true),
         () = over => {
             end_all(&mut child).await;
             Ok(false)
@@ -92,7 +92,7 @@ pub(crate) async fn run_asked(words: &[String], asked: impl Future<Output = ()>)
             child.wait().await
         }
     };
-    judge(program, status)
+    check_status(program, status)
 }
 
 fn start(words: &[String], variables: &[(&str, String)]) -> Result<Child, ChildFault> {
@@ -107,7 +107,7 @@ fn not_run(program: &str, error: &io::Error) -> ChildFault {
     ChildFault { code: 1, message: start_error(program, error) }
 }
 
-fn judge(program: &str, status: io::Result<ExitStatus>) -> Result<(), ChildFault> {
+fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), ChildFault> {
     let status = status.map_err(|error| not_run(program, &error))?;
     if status.success() {
         return Ok(());

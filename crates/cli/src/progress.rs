@@ -7,7 +7,7 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 /// Work that takes no longer shows none: whoever reads what a terminal gets wants the result.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the line changes.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Counts between two looks at the clock.
@@ -49,16 +49,16 @@ impl Progress {
 
     /// So many by now.
     pub(crate) fn tell(&mut self, count: u64) {
-        self.tell_of(count, 0);
+        self.report_of(count, 0);
     }
 
     /// The same, of so many in all; 0: nobody knows.
-    pub(crate) fn tell_of(&mut self, count: u64, total: u64) {
+    pub(crate) fn report_of(&mut self, count: u64, total: u64) {
         if !self.is_terminal || count < self.until_look {
             return;
         }
         self.until_look = count + LOOK_EVERY;
-        if self.began.elapsed() >= PATIENCE && self.shown.is_none_or(|shown| shown.elapsed() >= INTERVAL) {
+        if self.began.elapsed() >= TIMEOUT && self.shown.is_none_or(|shown| shown.elapsed() >= INTERVAL) {
             let total = if total > 0 { format!(" of {}", total / self.unit) } else { String::new() };
             eprint!("\r{}{total} {}", count / self.unit, self.what);
             let _ = std::io::stderr().flush();

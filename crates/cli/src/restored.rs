@@ -8,7 +8,7 @@ use crate::point::{Point, now_s};
 use crate::progress::Progress;
 use anyhow::Context;
 use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Plan, Target, Wish, owner, time};
+use quorate_backup::choice::{Plan, Selector, Target, owner, time};
 use quorate_backup::key::Key;
 use quorate_backup::restore::{Reached, ReadError, Source};
 use quorate_datadir::disk::{Durability, RealDisk};
@@ -67,11 +67,11 @@ pub(crate) fn key(values: &Values) -> anyhow::Result<Option<Key>> {
 }
 
 /// A moment that was found in a backup.
-pub(crate) struct Found {
-    pub(crate) depot: Objects,
+pub(crate) struct RestorePoint {
+    pub(crate) storage: Objects,
     runs: Vec<Run>,
     pub(crate) key: Option<Key>,
-    wish: Wish,
+    selector: Selector,
     pub(crate) plan: Plan,
     /// Whether what other members had is no reason to stop.
     pub(crate) accepts_differences: bool,
@@ -91,7 +91,7 @@ impl Outcome {
     }
 
     /// Tells what the user may not expect.
-    pub(crate) fn tell_notes(&self) {
+    pub(crate) fn print_notes(&self) {
         let Reached { compared, differing, .. } = self.reached;
         if differing > 0 {
             eprintln!("Compared with the members' data at {}: it differs at {differing}.", counted(compared, "moment"));
@@ -100,14 +100,14 @@ impl Outcome {
     }
 }
 
-impl Found {
+impl RestorePoint {
     /// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
     pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<Self> {
-        let depot = open(url, Purpose::Read)?;
-        let runs = survey(&depot)?;
-        let wish = Wish { order: order.to_owned(), ..Wish::new(target, now_s()) };
-        let plan = wish.plan(&runs).map_err(anyhow::Error::msg)?;
-        Ok(Self { depot, runs, key, wish, plan, accepts_differences: false })
+        let storage = open(url, Purpose::Read)?;
+        let runs = survey(&storage)?;
+        let selector = Selector { order: order.to_owned(), ..Selector::new(target, now_s()) };
+        let plan = selector.plan(&runs).map_err(anyhow::Error::msg)?;
+        Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
     }
 
     /// The orders of the chosen lineage whose names begin so, with all their objects.
@@ -121,7 +121,7 @@ impl Found {
         mut attempt: impl FnMut(&Source<'_>) -> anyhow::Result<(T, Reached)>,
     ) -> anyhow::Result<(T, Outcome)> {
         loop {
-            let source = Source::new(&self.depot, self.key.clone(), &self.plan);
+            let source = Source::new(&self.storage, self.key.clone(), &self.plan);
             let source = source.accepting_differences(self.accepts_differences);
             let error = match attempt(&source) {
                 Ok((restored, reached)) => return Ok((restored, Outcome { plan: self.plan.clone(), reached })),
@@ -130,9 +130,9 @@ impl Found {
             let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
 
             // The moment stays that of the same order.
-            self.wish.order.clone_from(&self.plan.run.folder);
-            self.wish.excluded.insert(culprit);
-            match self.wish.plan(&self.runs) {
+            self.selector.order.clone_from(&self.plan.run.folder);
+            self.selector.excluded.insert(culprit);
+            match self.selector.plan(&self.runs) {
                 Ok(plan) => self.plan = Plan { others: self.plan.others.take(), ..plan },
                 Err(_) if matches!(error.downcast_ref(), Some(ReadError::Differs(_))) => return Err(error),
                 Err(reason) => anyhow::bail!("{error:#}; without it, {reason}"),
@@ -165,15 +165,15 @@ impl Restored {
         let (url, order, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
         let restored =
-            tokio::task::spawn_blocking(move || Self::of(&mut Found::find(&url, &order, target, key)?)).await?;
+            tokio::task::spawn_blocking(move || Self::of(&mut RestorePoint::find(&url, &order, target, key)?)).await?;
         restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
     }
 
     /// Restores what was found.
-    pub(crate) fn of(found: &mut Found) -> anyhow::Result<(Self, Outcome)> {
+    pub(crate) fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
         found.restore(|source| {
             let mut progress = Progress::of_bytes();
-            Self::fill(source, &mut |bytes| progress.tell_of(bytes, source.base().bytes))
+            Self::fill(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
         })
     }
 

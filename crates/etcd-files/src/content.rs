@@ -162,8 +162,8 @@ fn complete(checkpoint: &mut Checkpoint) {
     checkpoint.auth = is_touched.then_some(auth);
 }
 
-/// The pairs of a bucket other than those of records and leases. `compacted_revision`: up to where compaction is done.
-pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, compacted_revision: i64) -> SmallBucket {
+/// The pairs of a bucket other than those of records and leases. `pruned_revision`: up to where compaction is done.
+pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, pruned_revision: i64) -> SmallBucket {
     let mut pairs = SmallBucket::new();
     match name {
         schema::ALARM => {
@@ -199,14 +199,14 @@ pub(crate) fn small_bucket(name: &str, checkpoint: &Checkpoint, compacted_revisi
         schema::MEMBERS_REMOVED => {
             pairs.extend(checkpoint.removed_members.iter().map(|&id| (schema::member_key(id), schema::REMOVED.into())));
         }
-        schema::META => fill_meta(&mut pairs, checkpoint, compacted_revision),
+        schema::META => fill_meta(&mut pairs, checkpoint, pruned_revision),
         schema::V2 => pairs.extend(checkpoint.v2.iter().flat_map(v2_bucket::pairs)),
         _ => {}
     }
     pairs
 }
 
-fn fill_meta(pairs: &mut SmallBucket, checkpoint: &Checkpoint, compacted_revision: i64) {
+fn fill_meta(pairs: &mut SmallBucket, checkpoint: &Checkpoint, pruned_revision: i64) {
     let mut put = |name: &str, value: Vec<u8>| pairs.insert(name.into(), value);
     put(schema::CONSISTENT_INDEX, checkpoint.applied_index.to_be_bytes().into());
     put(schema::TERM, checkpoint.applied_term.to_be_bytes().into());
@@ -219,7 +219,7 @@ fn fill_meta(pairs: &mut SmallBucket, checkpoint: &Checkpoint, compacted_revisio
     };
     put(schema::STORAGE_VERSION, storage_version.into());
     for (name, revision) in
-        [(schema::SCHEDULED_COMPACT, checkpoint.compact_revision), (schema::FINISHED_COMPACT, compacted_revision)]
+        [(schema::SCHEDULED_COMPACT, checkpoint.compact_revision), (schema::FINISHED_COMPACT, pruned_revision)]
     {
         if revision > 0 {
             put(name, schema::compact_revision(revision));

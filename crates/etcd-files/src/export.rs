@@ -114,7 +114,7 @@ impl Export {
                     Source::Leases(std::mem::take(&mut leases).into_iter())
                 }
                 name => {
-                    let pairs = small_bucket(name, checkpoint, moment.compacted_revision());
+                    let pairs = small_bucket(name, checkpoint, moment.pruned_revision());
                     pairs.iter().for_each(|(key, value)| measure.pair(key, value.len()));
                     Source::Listed(pairs.into_iter())
                 }

@@ -3,7 +3,7 @@
 //! Owns the leader's look at the members' versions and its word about the cluster's. What a downgrade may be is decided in
 //! the log ([`quorate_store::meta::downgrade`]). Invariant: the version never changes while a member's own is unknown.
 
-use crate::backend::Backend;
+use crate::handle::MemberHandle;
 use crate::peer::{Fetched, Transport, fetch};
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::version::{self, major_minor};
@@ -17,20 +17,20 @@ use tokio::time::sleep;
 /// How often the leader looks whether the version is to change, as in etcd.
 const LOOK_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a member may take to tell its version.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before something that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Names the version when nobody has, then follows; for ever.
-pub(crate) async fn run(backend: Backend, transport: Transport) {
-    name_first(&backend).await;
+pub(crate) async fn run(handle: MemberHandle, transport: Transport) {
+    name_first(&handle).await;
     loop {
         sleep(LOOK_INTERVAL).await;
-        if let Some(wanted) = wanted_version(&backend, &transport).await {
-            let (from, to) = (major_minor(&backend.reader().cluster_version()), major_minor(&wanted.to_string()));
+        if let Some(wanted) = wanted_version(&handle, &transport).await {
+            let (from, to) = (major_minor(&handle.reader().cluster_version()), major_minor(&wanted.to_string()));
             tracing::info!(from, to, "updating cluster version using v3 API");
             let set = ClusterVersionSet { version: wanted.to_string() };
-            match backend.propose(None, Operation::ClusterVersionSet(set)).await {
+            match handle.propose(None, Operation::ClusterVersionSet(set)).await {
                 Ok(_) => tracing::info!("cluster-version" = to, "cluster version is updated"),
                 Err(error) => tracing::warn!(error = error.to_string(), "failed to update cluster version"),
             }
@@ -39,38 +39,38 @@ pub(crate) async fn run(backend: Backend, transport: Transport) {
 }
 
 /// Ends a downgrade when all members have the version that it leads to; for ever. `interval`: `--downgrade-check-time`.
-pub(crate) async fn run_downgrade_check(backend: Backend, transport: Transport, interval: Duration) {
+pub(crate) async fn run_downgrade_check(handle: MemberHandle, transport: Transport, interval: Duration) {
     loop {
         sleep(interval).await;
-        let target = backend.reader().downgrade_target();
-        if target.is_empty() || !backend.is_leader() {
+        let target = handle.reader().downgrade_target();
+        if target.is_empty() || !handle.is_leader() {
             continue;
         }
-        let versions = member_versions(&backend, &transport).await.unwrap_or_default();
+        let versions = member_versions(&handle, &transport).await.unwrap_or_default();
         let target_version = MinorVersion::parse(&target);
         if versions.is_empty() || versions.iter().any(|version| Some(*version) != target_version) {
             continue;
         }
         tracing::info!("cluster-version" = target, "the cluster has been downgraded");
         let end = Operation::DowngradeSet(DowngradeSet::default());
-        if let Err(error) = backend.propose(None, end).await {
+        if let Err(error) = handle.propose(None, end).await {
             tracing::warn!(error = error.to_string(), "failed to cancel downgrade");
         }
     }
 }
 
 /// The first leader names the version that the cluster speaks.
-async fn name_first(backend: &Backend) {
-    let mut status = backend.subscribe_status();
-    while backend.reader().cluster_version().is_empty() {
+async fn name_first(handle: &MemberHandle) {
+    let mut status = handle.subscribe_status();
+    while handle.reader().cluster_version().is_empty() {
         if status.wait_for(|status| status.leader != 0).await.is_err() {
             return;
         }
         // The newest part of the log may name one: a leader that was killed learns only with its first entry what is committed.
-        let is_unnamed = async || backend.read_barrier().await.is_ok() && backend.reader().cluster_version().is_empty();
-        if backend.is_leader() && is_unnamed().await {
+        let is_unnamed = async || handle.read_barrier().await.is_ok() && handle.reader().cluster_version().is_empty();
+        if handle.is_leader() && is_unnamed().await {
             let set = ClusterVersionSet { version: version::STORAGE.to_owned() };
-            if backend.propose(None, Operation::ClusterVersionSet(set)).await.is_ok() {
+            if handle.propose(None, Operation::ClusterVersionSet(set)).await.is_ok() {
                 tracing::info!("cluster-version" = version::STORAGE, "set initial cluster version");
                 return;
             }
@@ -80,12 +80,12 @@ async fn name_first(backend: &Backend) {
 }
 
 /// What the cluster's version is to become, by the leader's judgement.
-async fn wanted_version(backend: &Backend, transport: &Transport) -> Option<MinorVersion> {
-    if !backend.is_leader() {
+async fn wanted_version(handle: &MemberHandle, transport: &Transport) -> Option<MinorVersion> {
+    if !handle.is_leader() {
         return None;
     }
-    let cluster = MinorVersion::parse(&backend.reader().cluster_version())?;
-    let target = MinorVersion::parse(&backend.reader().downgrade_target());
+    let cluster = MinorVersion::parse(&handle.reader().cluster_version())?;
+    let target = MinorVersion::parse(&handle.reader().downgrade_target());
     let is_settled = match target {
         Some(target) => target == cluster,
         None => MinorVersion::parse(version::reported()) == Some(cluster),
@@ -93,7 +93,7 @@ async fn wanted_version(backend: &Backend, transport: &Transport) -> Option<Mino
     if is_settled {
         return None;
     }
-    let lowest = member_versions(backend, transport).await?.into_iter().min()?;
+    let lowest = member_versions(handle, transport).await?.into_iter().min()?;
     let next = next_version(cluster, target, lowest);
     if let (None, Some(target)) = (next, target) {
         tracing::error!(
@@ -107,10 +107,10 @@ async fn wanted_version(backend: &Backend, transport: &Transport) -> Option<Mino
 }
 
 /// Every member's own version; `None` when one of them does not tell it.
-async fn member_versions(backend: &Backend, transport: &Transport) -> Option<Vec<MinorVersion>> {
-    let own_id = backend.identity().member_id;
+async fn member_versions(handle: &MemberHandle, transport: &Transport) -> Option<Vec<MinorVersion>> {
+    let own_id = handle.identity().member_id;
     let mut versions = Vec::new();
-    for member in backend.reader().members() {
+    for member in handle.reader().members() {
         versions.push(match member.id == own_id {
             true => MinorVersion::parse(version::reported())?,
             false => ask_version(&member, transport).await?,
@@ -122,12 +122,12 @@ async fn member_versions(backend: &Backend, transport: &Transport) -> Option<Vec
 async fn ask_version(member: &Member, transport: &Transport) -> Option<MinorVersion> {
     for url in &member.peer_ur_ls {
         let Ok(address) = parse_url(url) else { continue };
-        let answer = fetch(&address, "/version", &transport.config().dialer, ANSWER_PATIENCE).await;
+        let answer = fetch(&address, "/version", &transport.config().dialer, ANSWER_TIMEOUT).await;
         if let Some(version) = answer.ok().and_then(told_version) {
             return Some(version);
         }
     }
-    let version = transport.fetch_reversed(member.id, "/version", ANSWER_PATIENCE).await.and_then(told_version);
+    let version = transport.fetch_reversed(member.id, "/version", ANSWER_TIMEOUT).await.and_then(told_version);
     if version.is_none() {
         tracing::warn!("remote-member-id" = format!("{:x}", member.id), "failed to get version");
     }

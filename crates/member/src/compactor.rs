@@ -4,8 +4,8 @@
 //! keeps the time and only the leader compacts, so that a new leader goes on where the old one was. The invariant: no
 //! revision younger than what is to be kept is ever chosen.
 
-use crate::backend::Backend;
 use crate::board::CallError;
+use crate::handle::MemberHandle;
 use quorate_go_compat::duration_text;
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
@@ -33,7 +33,7 @@ const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 const REVISION_LOOK_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Compacts for as long as the member runs.
-pub(crate) async fn run(backend: Backend, wanted: AutoCompaction) {
+pub(crate) async fn run(handle: MemberHandle, wanted: AutoCompaction) {
     let interval = look_interval(wanted);
     let mut choice = match wanted {
         AutoCompaction::Periodic(period) => Choice::Periodic(Periodic::new(period, interval, Instant::now())),
@@ -45,12 +45,12 @@ pub(crate) async fn run(backend: Backend, wanted: AutoCompaction) {
         AutoCompaction::Revision(kept) => ("revision", None, Some(kept)),
     };
     loop {
-        choice.look(backend.reader().revision());
+        choice.look(handle.reader().revision());
         tokio::time::sleep(interval).await;
-        if !backend.is_leader() {
+        if !handle.is_leader() {
             continue;
         }
-        let Some(revision) = choice.choose(Instant::now(), backend.reader().revision()) else { continue };
+        let Some(revision) = choice.choose(Instant::now(), handle.reader().revision()) else { continue };
         tracing::info!(
             revision,
             "compact-period" = period,
@@ -59,7 +59,7 @@ pub(crate) async fn run(backend: Backend, wanted: AutoCompaction) {
         );
         let started = Instant::now();
         let request = CompactionRequest { revision, physical: false };
-        match backend.propose(Some(cluster_caller()), Operation::Compact(request)).await {
+        match handle.propose(Some(cluster_caller()), Operation::Compact(request)).await {
             Ok(_) | Err(CallError::Store(Error::Compacted)) => {
                 choice.done(revision, Instant::now());
                 tracing::info!(

@@ -1,7 +1,7 @@
 //! The inputs from which a member starts: its settings and its open files.
 
-use crate::backend::{Limits, leaderless_ms};
 use crate::compactor::AutoCompaction;
+use crate::handle::{Limits, leaderless_ms};
 use crate::waiting::{COMMANDS_MAX, READS_MAX};
 use quorate_node::api::NodeConfig;
 use quorate_node::wal::{self, Wal};

@@ -3,8 +3,8 @@
 //! Members publish their level whenever they connect, so a member that went back to an older release is never taken for a new one.
 //! The levels themselves are [`quorate_store::meta::feature_level`]'s.
 
-use crate::backend::Backend;
 use crate::board::CallError;
+use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::FeatureLevelSet;
@@ -19,12 +19,12 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs until the cluster has the newest level.
-pub(crate) async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let level = FeatureLevel::NEWEST;
-    let mut status = backend.subscribe_status();
+    let mut status = handle.subscribe_status();
     let mut leaderless = Instant::now();
-    while backend.reader().feature_level() < level {
-        if !backend.is_leader() {
+    while handle.reader().feature_level() < level {
+        if !handle.is_leader() {
             let _ = status.changed().await;
             leaderless = Instant::now();
             continue;
@@ -34,11 +34,11 @@ pub(crate) async fn run(backend: Backend, peers: Transport) {
             let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
-        let is_ready = || members_below(&backend, &peers, level).iter().all(is_excused);
+        let is_ready = || members_below(&handle, &peers, level).iter().all(is_excused);
         // The table of members is complete only behind a read barrier.
-        if is_ready() && backend.read_barrier().await.is_ok() && is_ready() {
+        if is_ready() && handle.read_barrier().await.is_ok() && is_ready() {
             let set = Operation::FeatureLevelSet(FeatureLevelSet { level: level.0 });
-            if backend.propose(None, set).await.is_ok() {
+            if handle.propose(None, set).await.is_ok() {
                 return;
             }
         }
@@ -47,20 +47,19 @@ pub(crate) async fn run(backend: Backend, peers: Transport) {
 }
 
 /// The other members that are not known to understand a level.
-fn members_below(backend: &Backend, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
-    let mut members = backend.reader().members();
+fn members_below(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
+    let mut members = handle.reader().members();
     members.retain(|member| {
-        member.id != backend.identity().member_id
-            && peers.release(member.id).is_none_or(|release| release.level < level)
+        member.id != handle.identity().member_id && peers.release(member.id).is_none_or(|release| release.level < level)
     });
     members
 }
 
 /// Returns when the cluster has a level. Waits for a leader that is about to raise it; the error names the members that keep it low.
-pub async fn require(backend: &Backend, peers: &Transport, level: FeatureLevel) -> Result<(), CallError> {
-    let deadline = Instant::now() + backend.call_timeout();
-    while backend.reader().feature_level() < level {
-        let below = members_below(backend, peers, level);
+pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Result<(), CallError> {
+    let deadline = Instant::now() + handle.call_timeout();
+    while handle.reader().feature_level() < level {
+        let below = members_below(handle, peers, level);
         let is_hopeless =
             below.iter().any(|member| peers.release(member.id).is_some() || !member.client_ur_ls.is_empty());
         if is_hopeless || Instant::now() >= deadline {

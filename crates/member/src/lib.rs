@@ -3,7 +3,6 @@
 //! [`RunningMember::start`] starts all of that from a [`MemberConfig`] and an open [`Storage`]. The server then reads and proposes
 //! through a [`MemberHandle`]. This crate does not know which requests there are, or how they look on the wire.
 
-mod backend;
 mod board;
 mod cluster_clock;
 mod cluster_version;
@@ -13,6 +12,7 @@ mod feature_level;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]
 mod fuzz_mutate;
+mod handle;
 mod integrity;
 mod mailbox;
 mod membership;
@@ -27,10 +27,10 @@ mod time_of_day;
 mod timeline;
 mod waiting;
 
-pub use backend::{Backend, Identity, Limits, Urgency};
 pub use board::CallError;
 pub use compactor::AutoCompaction;
 pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
 pub use feature_level::require as require_feature_level;
+pub use handle::{Identity, Limits, MemberHandle, Urgency};
 pub use running::{LogHold, RunningMember};
 pub use timeline::Stages;

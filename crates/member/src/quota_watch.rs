@@ -4,7 +4,7 @@
 //! by. Invariant: only alarms that the quota raised are taken back; what somebody raised by hand stays until somebody
 //! disarms it. Of a member that is gone the leader takes it back, by its own store: nobody else could.
 
-use crate::backend::Backend;
+use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_net::beat;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -18,23 +18,23 @@ use std::time::Duration;
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Looks for as long as the member runs.
-pub(crate) async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let mut is_warned = false;
     loop {
         beat::next(LOOK_INTERVAL).await;
-        let quota = backend.limits().quota;
-        let live_bytes = backend.reader().live_bytes();
+        let quota = handle.limits().quota;
+        let live_bytes = handle.reader().live_bytes();
         if quota.is_warned(live_bytes) != is_warned {
             is_warned = !is_warned;
-            tell(is_warned, live_bytes, quota.bytes);
+            log_level(is_warned, live_bytes, quota.bytes);
         }
-        if backend.limits().sticky_nospace || !quota.has_room(live_bytes) || backend.reader().is_quarantined() {
+        if handle.limits().sticky_nospace || !quota.has_room(live_bytes) || handle.reader().is_quarantined() {
             continue;
         }
-        for AlarmMember { member_id, alarm } in over(&backend, &peers) {
+        for AlarmMember { member_id, alarm } in over(&handle, &peers) {
             let request = AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
             // If it could not be taken back, the next look tries again.
-            if backend.propose(Some(cluster_caller()), Operation::Alarm(request)).await.is_ok() {
+            if handle.propose(Some(cluster_caller()), Operation::Alarm(request)).await.is_ok() {
                 tracing::info!(
                     "alarmed-member-id" = format!("{member_id:x}"),
                     "current-db-size-in-use-bytes" = live_bytes,
@@ -47,10 +47,10 @@ pub(crate) async fn run(backend: Backend, peers: Transport) {
 }
 
 /// The alarms that this member may take back when its own store has room.
-fn over(backend: &Backend, peers: &Transport) -> Vec<AlarmMember> {
-    let own_id = backend.identity().member_id;
-    let leads = backend.is_leader();
-    let mut alarms = backend.reader().own_alarms();
+fn over(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
+    let own_id = handle.identity().member_id;
+    let leads = handle.is_leader();
+    let mut alarms = handle.reader().own_alarms();
     alarms.retain(|alarm| {
         let is_mine = alarm.member_id == own_id || (leads && peers.active_since(alarm.member_id).is_none());
         [AlarmType::Nospace as i32, SHORTAGE].contains(&alarm.alarm) && is_mine
@@ -58,7 +58,7 @@ fn over(backend: &Backend, peers: &Transport) -> Vec<AlarmMember> {
     alarms
 }
 
-fn tell(is_warned: bool, live_bytes: u64, quota_bytes: u64) {
+fn log_level(is_warned: bool, live_bytes: u64, quota_bytes: u64) {
     if is_warned {
         tracing::warn!(
             "current-db-size-in-use-bytes" = live_bytes,

@@ -1,6 +1,6 @@
 //! Ties revisions to the time of day: while there are changes, the leader notes the time in the log.
 
-use crate::backend::Backend;
+use crate::handle::MemberHandle;
 use quorate_net::beat;
 use quorate_proto::quoratepb::TimeMark;
 use quorate_proto::quoratepb::command::Operation;
@@ -14,11 +14,11 @@ const LEAD_NS: i64 = 30_000_000;
 const LAST_MARK_WAIT: Duration = Duration::from_millis(100);
 
 /// Notes the time for as long as the member runs.
-pub(crate) async fn run(backend: Backend) {
-    let now_ns = || backend.cluster_clock().now_ns(Instant::now());
-    let mut noted_digest = backend.reader().boundary().digest;
+pub(crate) async fn run(handle: MemberHandle) {
+    let now_ns = || handle.cluster_clock().now_ns(Instant::now());
+    let mut noted_digest = handle.reader().boundary().digest;
     loop {
-        if !backend.is_leader() {
+        if !handle.is_leader() {
             beat::next(Duration::from_secs(1)).await;
             continue;
         }
@@ -26,23 +26,23 @@ pub(crate) async fn run(backend: Backend) {
         tokio::time::sleep(Duration::from_nanos(wait_ns.unsigned_abs())).await;
 
         // Users, leases and v2 keys change without a revision, and a backup must know their times, too.
-        let (reader, applied) = (backend.reader(), backend.reader().boundary());
+        let (reader, applied) = (handle.reader(), handle.reader().boundary());
         let has_changed = applied.revision > reader.marked_revision()
             || applied.digest != noted_digest && reader.backup().running().is_some();
-        if has_changed && backend.is_leader() {
-            noted_digest = if note(&backend).await { applied.digest } else { noted_digest };
+        if has_changed && handle.is_leader() {
+            noted_digest = if note(&handle).await { applied.digest } else { noted_digest };
         }
     }
 }
 
 /// Notes the time of a leader's last revisions. Otherwise they would get the time at which the next leader begins.
-pub(crate) async fn note_last(backend: &Backend) {
-    if backend.is_leader() && backend.reader().revision() > backend.reader().marked_revision() {
-        let _ = tokio::time::timeout(LAST_MARK_WAIT, note(backend)).await;
+pub(crate) async fn note_last(handle: &MemberHandle) {
+    if handle.is_leader() && handle.reader().revision() > handle.reader().marked_revision() {
+        let _ = tokio::time::timeout(LAST_MARK_WAIT, note(handle)).await;
     }
 }
 
-async fn note(backend: &Backend) -> bool {
-    let mark = TimeMark { unix_s: backend.cluster_clock().now_ns(Instant::now()) / NS_PER_S, ..TimeMark::default() };
-    backend.propose(None, Operation::TimeMark(mark)).await.is_ok()
+async fn note(handle: &MemberHandle) -> bool {
+    let mark = TimeMark { unix_s: handle.cluster_clock().now_ns(Instant::now()) / NS_PER_S, ..TimeMark::default() };
+    handle.propose(None, Operation::TimeMark(mark)).await.is_ok()
 }

@@ -1,7 +1,7 @@
 //! Follows the members' wall clocks, and tells the node the time of day. The leader's node ends v2 keys when it hears it.
 
-use crate::backend::Backend;
 use crate::cluster_clock::wall_ns;
+use crate::handle::MemberHandle;
 use crate::peer::Transport;
 use quorate_net::beat;
 use quorate_node::api::Input;
@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs for ever.
-pub(crate) async fn run(backend: Backend, peers: Transport) {
+pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let config = peers.config();
     loop {
-        let v2_deadline_ns = backend.reader().v2_next_deadline_ns();
-        let (now, at_ms) = (Instant::now(), backend.now_ms());
+        let v2_deadline_ns = handle.reader().v2_next_deadline_ns();
+        let (now, at_ms) = (Instant::now(), handle.now_ms());
         config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now));
 
         // Without deadlines nothing is urgent, and an idle node is not woken for it.
@@ -26,7 +26,7 @@ pub(crate) async fn run(backend: Backend, peers: Transport) {
             config.mailbox.post_quietly(input);
         }
 
-        config.metrics.look(backend.status().leader);
+        config.metrics.look(handle.status().leader);
         beat::next(LOOK_INTERVAL).await;
     }
 }

@@ -13,7 +13,7 @@ use crate::board::CallError;
 use crate::timeline::Timeline;
 use parking_lot::Mutex;
 use quorate_net::client_threads::{PerThread, own_number};
-use quorate_net::shares::{Need, Shares};
+use quorate_net::shares::{Priority, Shares};
 use quorate_node::api::Refusal;
 use quorate_store::apply::outcome::Reply;
 use quorate_telemetry::spans::FollowedCommands;
@@ -110,11 +110,11 @@ impl Default for CommandRoom {
 
 impl CommandRoom {
     /// Reserves room for a command. Returns false if that would exceed the connection's share.
-    fn take(&mut self, connection: u32, need: Need, bytes: usize) -> bool {
-        if !self.counts.take(connection, 1, need) {
+    fn take(&mut self, connection: u32, priority: Priority, bytes: usize) -> bool {
+        if !self.counts.take(connection, 1, priority) {
             return false;
         }
-        let has_room = self.bytes.take(connection, bytes, need);
+        let has_room = self.bytes.take(connection, bytes, priority);
         if !has_room {
             self.counts.give_back(connection, 1);
         }
@@ -220,7 +220,7 @@ impl Waiting {
     pub fn enter_command(
         &self,
         connection: u32,
-        need: Need,
+        priority: Priority,
         bytes: usize,
         deadline_ms: u64,
     ) -> Result<(u64, oneshot::Receiver<CommandAnswer>), CallError> {
@@ -229,7 +229,7 @@ impl Waiting {
         if commands.is_stopped {
             return Err(CallError::Refused(Refusal::Stopped));
         }
-        if !commands.room.take(connection, need, bytes) {
+        if !commands.room.take(connection, priority, bytes) {
             return Err(CallError::Refused(Refusal::TooManyRequests));
         }
 

@@ -17,7 +17,7 @@ mod stop;
 mod whole;
 
 use crate::grpc::body::ReplyBody;
-use crate::load::{Held, Loads, OpenLoad, Opened, What};
+use crate::load::{Loads, MemoryPermit, OpenLoad, Opened, Resource};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
@@ -289,7 +289,7 @@ where
     let answering = load.connection().clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
-        let ((call, head), answered) = match admit(&answering, &request) {
+        let ((call, head), answered) = match reserve_call(&answering, &request) {
             Some(permits) => (permits, Either::Left(answer(request, stopping.clone()))),
             None => ((answering.uncounted(), None), Either::Right(ready(busy::too_many(&request)))),
         };
@@ -309,11 +309,11 @@ where
 }
 
 /// Returns the permits for a call and, if they are large, for its headers. Returns `None` if there is no room.
-fn admit(connection: &Opened, request: &Request<Incoming>) -> Option<(Held, Option<Box<Held>>)> {
-    let call = connection.take(What::Calls, 1, || busy::need(request))?;
+fn reserve_call(connection: &Opened, request: &Request<Incoming>) -> Option<(MemoryPermit, Option<Box<MemoryPermit>>)> {
+    let call = connection.take(Resource::Calls, 1, || busy::priority(request))?;
     match busy::head_bytes(request) {
         ..=SMALL_HEAD_BYTES => Some((call, None)),
-        bytes => Some((call, Some(Box::new(connection.take(What::Requests, bytes, || busy::need(request))?)))),
+        bytes => Some((call, Some(Box::new(connection.take(Resource::Requests, bytes, || busy::priority(request))?)))),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Bounds the memory that clients can make a member or proxy hold for calls, requests, watchers and unread replies.
 //!
-//! A [`Held`] is a permit for a part of a bound. It travels with the bytes that it counts, and is released when the
+//! A [`MemoryPermit`] is a permit for a part of a bound. It travels with the bytes that it counts, and is released when the
 //! last of them is dropped.
 //!
 //! Each kind of memory has one bound for all connections together. A connection may take at most as much of a bound as
@@ -8,7 +8,7 @@
 //! the most is closed, to make room for a connection that holds little. Replies cannot be refused, since they already
 //! exist. So when unread replies exceed their bound, the connections that hold the most are closed, too.
 
-use crate::shares::{NO_CONNECTION, Need, may_hold};
+use crate::shares::{NO_CONNECTION, Priority, may_hold};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -23,7 +23,7 @@ use tokio::task::coop::unconstrained;
 
 /// The kinds of resources that have a bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum Resource {
     /// Number of HTTP/2 calls in progress.
     Calls,
     /// Bytes of requests, from when they are read or decompressed until the request is answered.
@@ -36,7 +36,7 @@ pub enum What {
 
 const KINDS: usize = 4;
 
-/// The bound for each kind of resource, indexed by [`What`].
+/// The bound for each kind of resource, indexed by [`Resource`].
 const BOUNDS: [usize; KINDS] = [262_144, 512 << 20, 640 << 20, 384 << 20];
 
 /// Pieces of a reply below this size are not counted. The bound on calls limits their total.
@@ -47,7 +47,7 @@ const SMALL_REQUEST_BYTES: usize = 1 << 10;
 /// alive.
 const FRAME_BYTES: usize = 16 << 10;
 
-/// A connection is closed to make room for another only if it holds this many times as much. Indexed by [`What`]. The
+/// A connection is closed to make room for another only if it holds this many times as much. Indexed by [`Resource`]. The
 /// factor for requests is lower, so that puts of ordinary size still get through when half-sent requests of the maximum
 /// size fill the bound.
 const FAR_MORE: [usize; KINDS] = [16, 4, 16, 16];
@@ -82,7 +82,7 @@ struct Load {
     remote: Option<Arc<String>>,
     own: [AtomicUsize; KINDS],
     /// The resource for which the connection must be closed. Unset while the connection may stay open.
-    cut_for: OnceLock<What>,
+    cut_for: OnceLock<Resource>,
     cut: Notify,
 }
 
@@ -133,17 +133,17 @@ impl Loads {
     }
 
     /// Returns how much of a resource all connections hold together.
-    pub fn taken(&self, what: What) -> usize {
+    pub fn taken(&self, what: Resource) -> usize {
         self.bound(what).taken.load(Relaxed)
     }
 
-    fn bound(&self, what: What) -> &Bound {
+    fn bound(&self, what: Resource) -> &Bound {
         &self.bounds[what as usize]
     }
 
     /// Closes connections, largest holder first, until `is_enough` accepts the total that the remaining connections
     /// hold. Only connections that hold more than `least` are closed. Returns whether the goal was reached.
-    fn cut_heaviest(&self, what: What, least: usize, is_enough: impl Fn(usize) -> bool) -> bool {
+    fn cut_heaviest(&self, what: Resource, least: usize, is_enough: impl Fn(usize) -> bool) -> bool {
         let connections = self.connections.lock();
         let held = |load: &Load| load.own(what).load(Relaxed);
         let is_cut = |load: &Load| load.cut_for.get().is_some();
@@ -167,12 +167,12 @@ impl Loads {
 }
 
 impl Load {
-    fn own(&self, what: What) -> &AtomicUsize {
+    fn own(&self, what: Resource) -> &AtomicUsize {
         &self.own[what as usize]
     }
 
     /// Adds `amount` to the usage without checking the bound, and returns the new usage.
-    fn add(&self, what: What, amount: usize) -> Usage {
+    fn add(&self, what: Resource, amount: usize) -> Usage {
         let own = self.own(what).fetch_add(amount, Relaxed) + amount;
         let bound = self.loads.bound(what);
         if own > bound.heaviest.load(Relaxed) {
@@ -181,18 +181,18 @@ impl Load {
         Usage { own, taken: bound.taken.fetch_add(amount, Relaxed) + amount }
     }
 
-    fn give_back(&self, what: What, amount: usize) {
+    fn give_back(&self, what: Resource, amount: usize) {
         self.own(what).fetch_sub(amount, Relaxed);
         self.loads.bound(what).taken.fetch_sub(amount, Relaxed);
     }
 
-    /// Takes `amount` more of a bound, and returns whether that was allowed. `need` is called only if the ordinary
+    /// Takes `amount` more of a bound, and returns whether that was allowed. `priority` is called only if the ordinary
     /// share is exceeded.
-    fn take(&self, what: What, amount: usize, need: impl FnOnce() -> Need) -> bool {
+    fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
         let Usage { own, taken } = self.add(what, amount);
         let max = self.loads.bound(what).max;
-        let may = may_hold(own, taken, max, Need::Ordinary)
-            || may_hold(own, taken, max, need())
+        let may = may_hold(own, taken, max, Priority::Ordinary)
+            || may_hold(own, taken, max, priority())
             || taken <= max && self.displace(what, own);
         if !may {
             self.give_back(what, amount);
@@ -202,10 +202,10 @@ impl Load {
 
     /// Closes connections that hold far more than this connection, and returns whether that makes enough room. Until
     /// they are gone, this connection borrows from the reserved part of the bound.
-    fn displace(&self, what: What, own: usize) -> bool {
+    fn displace(&self, what: Resource, own: usize) -> bool {
         let bound = self.loads.bound(what);
         let least = own.saturating_mul(FAR_MORE[what as usize]);
-        let is_enough = |staying| may_hold(own, staying, bound.max, Need::Ordinary);
+        let is_enough = |staying| may_hold(own, staying, bound.max, Priority::Ordinary);
         bound.heaviest.load(Relaxed) > least && self.loads.cut_heaviest(what, least, is_enough)
     }
 }
@@ -245,8 +245,8 @@ impl Opened {
     }
 
     /// Returns a permit for `amount` of a bound, or `None` if this connection may not take that much.
-    pub fn take(&self, what: What, amount: usize, need: impl FnOnce() -> Need) -> Option<Held> {
-        self.0.take(what, amount, need).then(|| Held { connection: self.clone(), what, amount })
+    pub fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> Option<MemoryPermit> {
+        self.0.take(what, amount, priority).then(|| MemoryPermit { connection: self.clone(), what, amount })
     }
 
     /// Returns the client's address.
@@ -255,11 +255,11 @@ impl Opened {
     }
 
     /// Returns a permit for `bytes` of a request, or `None` if there is no room. A small request gets an empty permit.
-    pub fn hold_request(&self, bytes: usize) -> Option<Held> {
+    pub fn hold_request(&self, bytes: usize) -> Option<MemoryPermit> {
         if bytes <= SMALL_REQUEST_BYTES {
-            return Some(self.nothing(What::Requests));
+            return Some(self.nothing(Resource::Requests));
         }
-        self.take(What::Requests, bytes, || Need::Ordinary)
+        self.take(Resource::Requests, bytes, || Priority::Ordinary)
     }
 
     /// Attaches a permit to the bytes of a request, so that they are counted until the last slice of them is dropped.
@@ -282,14 +282,14 @@ impl Opened {
     }
 
     /// Returns an empty permit, which can grow later.
-    pub fn nothing(&self, what: What) -> Held {
-        Held { connection: self.clone(), what, amount: 0 }
+    pub fn nothing(&self, what: Resource) -> MemoryPermit {
+        MemoryPermit { connection: self.clone(), what, amount: 0 }
     }
 
     /// Returns an empty permit for a call that is not counted, because it is the only call of its connection or was
     /// refused.
-    pub fn uncounted(&self) -> Held {
-        self.nothing(What::Calls)
+    pub fn uncounted(&self) -> MemoryPermit {
+        self.nothing(Resource::Calls)
     }
 
     /// Waits until the connection must be closed to make room for others, and logs the reason.
@@ -297,10 +297,10 @@ impl Opened {
         self.0.cut.notified().await;
         let remote = self.address().unwrap_or_default();
         let reason = match self.0.cut_for.get() {
-            Some(What::Calls) => "its calls leave no room for those of others",
-            Some(What::Requests) => "requests that it began and did not finish leave no room for others",
-            Some(What::Watchers) => "its watchers leave no room for those of others",
-            Some(What::Answers) | None => "its client does not take its answers",
+            Some(Resource::Calls) => "its calls leave no room for those of others",
+            Some(Resource::Requests) => "requests that it began and did not finish leave no room for others",
+            Some(Resource::Watchers) => "its watchers leave no room for those of others",
+            Some(Resource::Answers) | None => "its client does not take its answers",
         };
         tracing::warn!("remote-addr" = remote, "closed a connection: {reason}");
     }
@@ -327,31 +327,31 @@ impl Opened {
 
     /// Counts `bytes` of a reply that wait for the client to read them. If the bound is exceeded, the connections that
     /// hold the most are closed. Returns `None` for a small reply, which is not counted.
-    pub fn waits(&self, bytes: usize) -> Option<Held> {
+    pub fn waits(&self, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
-            let Usage { taken, .. } = self.0.add(What::Answers, bytes);
-            let max = self.0.loads.bound(What::Answers).max;
+            let Usage { taken, .. } = self.0.add(Resource::Answers, bytes);
+            let max = self.0.loads.bound(Resource::Answers).max;
             if taken > max {
-                self.0.loads.cut_heaviest(What::Answers, 0, |staying| staying <= max);
+                self.0.loads.cut_heaviest(Resource::Answers, 0, |staying| staying <= max);
             }
-            Held { connection: self.clone(), what: What::Answers, amount: bytes }
+            MemoryPermit { connection: self.clone(), what: Resource::Answers, amount: bytes }
         })
     }
 }
 
 /// A permit for a part of a bound. Dropping it releases that part.
 #[derive(Debug)]
-pub struct Held {
+pub struct MemoryPermit {
     connection: Opened,
-    what: What,
+    what: Resource,
     amount: usize,
 }
 
-impl Held {
+impl MemoryPermit {
     /// Grows the permit to at least `amount`, and returns whether there was room.
     pub fn grow_to(&mut self, amount: usize) -> bool {
         let more = amount.saturating_sub(self.amount);
-        let has_grown = more == 0 || self.connection.0.take(self.what, more, || Need::Ordinary);
+        let has_grown = more == 0 || self.connection.0.take(self.what, more, || Priority::Ordinary);
         self.amount += if has_grown { more } else { 0 };
         has_grown
     }
@@ -373,13 +373,13 @@ impl Held {
 
     /// Attaches this call's permit to its response body. The body's bytes are counted until they are sent to the
     /// client. `head` is the permit for the request's headers, and is held as long as the body.
-    pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> Answer<B> {
+    pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> CountedBody<B> {
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        Answer { body, made: self.connection.waits(bytes), call: self, _head: head }
+        CountedBody { body, made: self.connection.waits(bytes), call: self, _head: head }
     }
 }
 
-impl Drop for Held {
+impl Drop for MemoryPermit {
     fn drop(&mut self) {
         if self.amount > 0 {
             self.connection.0.give_back(self.what, self.amount);
@@ -420,7 +420,7 @@ impl<const N: usize> AsRef<[u8]> for Inline<N> {
 /// Bytes together with the permit that counts them.
 struct Waiting {
     bytes: Bytes,
-    _held: Option<Held>,
+    _held: Option<MemoryPermit>,
 }
 
 impl AsRef<[u8]> for Waiting {
@@ -429,16 +429,16 @@ impl AsRef<[u8]> for Waiting {
     }
 }
 
-/// A response body whose bytes are counted against the connection. See [`Held::answer`].
-pub struct Answer<B> {
+/// A response body whose bytes are counted against the connection. See [`MemoryPermit::answer`].
+pub struct CountedBody<B> {
     body: B,
     /// The permit for the bytes that the body already held when it was created.
-    made: Option<Held>,
-    call: Held,
-    _head: Option<Box<Held>>,
+    made: Option<MemoryPermit>,
+    call: MemoryPermit,
+    _head: Option<Box<MemoryPermit>>,
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Answer<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for CountedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 

@@ -3,7 +3,7 @@
 //! [`may_hold`] defines the rule: a connection may hold at most as much as it leaves free. [`Shares`] applies the rule
 //! for code that already holds a lock. [`crate::load`] applies it with atomic counters to the memory of connections.
 
-/// One sixteenth of each bound is reserved for [`Need::Vital`].
+/// One sixteenth of each bound is reserved for [`Priority::Vital`].
 const KEPT_PART: usize = 16;
 
 /// The connection number for work that a member does on its own. Such work may use the whole bound, because its sources
@@ -12,7 +12,7 @@ pub const NO_CONNECTION: u32 = 0;
 
 /// The priority of a request when a bound is nearly exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum Priority {
     /// A client's reads and writes.
     Ordinary,
     /// Requests for administration, leases and membership. They may also use the reserved part of each bound.
@@ -22,10 +22,10 @@ pub enum Need {
 /// Returns whether a connection may hold `own` of a bound, if all connections together then hold `taken`. A connection
 /// may hold at most as much as remains free. So a single connection can take half of the bound, and two greedy
 /// connections converge to a third each.
-pub fn may_hold(own: usize, taken: usize, bound: usize, need: Need) -> bool {
-    let open = match need {
-        Need::Ordinary => bound - bound / KEPT_PART,
-        Need::Vital => bound,
+pub fn may_hold(own: usize, taken: usize, bound: usize, priority: Priority) -> bool {
+    let open = match priority {
+        Priority::Ordinary => bound - bound / KEPT_PART,
+        Priority::Vital => bound,
     };
     own <= open.saturating_sub(taken)
 }
@@ -47,7 +47,7 @@ impl Shares {
 
     /// Takes `amount` for the connection. Returns false, and takes nothing, if that would exceed the connection's
     /// share.
-    pub fn take(&mut self, connection: u32, amount: usize, need: Need) -> bool {
+    pub fn take(&mut self, connection: u32, amount: usize, priority: Priority) -> bool {
         let at = connection as usize;
         if at >= self.own.len() {
             self.own.resize(at + 1, 0);
@@ -57,7 +57,7 @@ impl Shares {
         let taken = self.taken + amount;
         let may = match connection {
             NO_CONNECTION => taken <= self.bound,
-            _ => may_hold(own, taken, self.bound, need),
+            _ => may_hold(own, taken, self.bound, priority),
         };
         if may {
             self.own[at] = own;
@@ -89,12 +89,18 @@ mod tests {
     #[test]
     fn one_connection_leaves_half_and_the_last_part() {
         let mut shares = Shares::new(BOUND);
-        let greedy = (0..BOUND).take_while(|_| shares.take(1, 1, Need::Ordinary)).count();
+        let greedy = (0..BOUND).take_while(|_| shares.take(1, 1, Priority::Ordinary)).count();
         assert_eq!(greedy, OPEN / 2);
-        assert!(shares.take(2, OPEN / 4, Need::Ordinary) && !shares.take(2, 1, Need::Ordinary));
-        assert!(shares.take(3, (BOUND - shares.taken()) / 2, Need::Vital), "more than others get");
-        assert!(shares.take(NO_CONNECTION, BOUND - shares.taken(), Need::Ordinary), "a member's own work has no share");
-        assert!(!shares.take(NO_CONNECTION, 1, Need::Vital) && !shares.take(7, 1, Need::Vital), "the bound holds");
+        assert!(shares.take(2, OPEN / 4, Priority::Ordinary) && !shares.take(2, 1, Priority::Ordinary));
+        assert!(shares.take(3, (BOUND - shares.taken()) / 2, Priority::Vital), "more than others get");
+        assert!(
+            shares.take(NO_CONNECTION, BOUND - shares.taken(), Priority::Ordinary),
+            "a member's own work has no share"
+        );
+        assert!(
+            !shares.take(NO_CONNECTION, 1, Priority::Vital) && !shares.take(7, 1, Priority::Vital),
+            "the bound holds"
+        );
         for (connection, held) in shares.own.clone().into_iter().enumerate() {
             shares.give_back(connection as u32, held);
         }
@@ -108,7 +114,7 @@ mod tests {
         let mut shares = Shares::new(BOUND);
         for round in 0..BOUND {
             for connection in 1..=GREEDY {
-                while shares.take(connection, 1, Need::Ordinary) {}
+                while shares.take(connection, 1, Priority::Ordinary) {}
             }
             // The oldest commands finish first, and most of them belong to the connection that holds the most.
             let ended = (1..=GREEDY).max_by_key(|&connection| shares.own[connection as usize]).expect("some");
@@ -119,6 +125,6 @@ mod tests {
         for held in &shares.own[1..] {
             assert!((fair * 9 / 10..=fair * 11 / 10).contains(held), "{held} of {fair}");
         }
-        assert!(shares.take(100, fair / 4, Need::Ordinary), "whoever comes finds room");
+        assert!(shares.take(100, fair / 4, Priority::Ordinary), "whoever comes finds room");
     }
 }

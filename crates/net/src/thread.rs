@@ -13,7 +13,7 @@ const GIVES_WAY: i32 = 5;
 
 /// Does long work on a thread of its own, which gives way to calls where processors are short; the threads that it starts do,
 /// too. The answer is an error when the work panicked.
-pub fn work_behind<T: Send + 'static>(
+pub fn spawn_low_priority<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<oneshot::Receiver<T>> {
@@ -36,8 +36,8 @@ mod tests {
     fn long_work_gives_way_and_its_panic_is_told() {
         let niceness = || rustix::process::getpriority_process(None).expect("a priority");
         let before = niceness();
-        let behind = work_behind("test", niceness).unwrap().blocking_recv().unwrap();
+        let behind = spawn_low_priority("test", niceness).unwrap().blocking_recv().unwrap();
         assert_eq!((behind, niceness()), ((before + GIVES_WAY).min(19), before));
-        assert!(work_behind("test", || panic!("on purpose")).unwrap().blocking_recv().is_err());
+        assert!(spawn_low_priority("test", || panic!("on purpose")).unwrap().blocking_recv().is_err());
     }
 }

@@ -42,7 +42,7 @@ pub struct NodeConfig {
     /// Whether a member that starts and hears from no leader campaigns after a few ticks, instead of waiting for a full
     /// election timeout.
     pub early_election: bool,
-    /// A number that grows with every start of the process ([`crate::wal::Wal::begin_life`]). It distinguishes the
+    /// A number that grows with every start of the process ([`crate::wal::Wal::next_incarnation`]). It distinguishes the
     /// commands that this process forwards from those of earlier processes.
     pub incarnation: u64,
     /// A random id of this process. Unlike the incarnation, it also differs between processes that start from copies of
@@ -230,7 +230,7 @@ pub enum Effect {
     InstallSnapshot(SnapshotPoint),
     /// Read records for another member and send them in a [`quorate_proto::quoratepb::RecordsReply`]. The reply may be
     /// lost.
-    LendRecords {
+    SendRecords {
         /// The member that requested the records.
         to: u64,
         /// The requested records.
@@ -294,7 +294,7 @@ pub enum Effect {
         index: u64,
     },
     /// The store is broken ([`Input::StoreBroken`]), and no other member has the data to replace it.
-    NobodyToRepair,
+    NoRepairSource,
     /// The node's view of the cluster changed.
     Status(NodeStatus),
 }

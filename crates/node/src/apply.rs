@@ -1,7 +1,7 @@
 //! The apply loop: applies committed entries to the store in order, and schedules all other work on the store between
 //! them.
 //!
-//! [`Applier`] owns the store. It takes a [`Task`], answers with a [`Step`] for its driver, and reports results as
+//! [`ApplyLoop`] owns the store. It takes a [`Task`], answers with a [`Step`] for its driver, and reports results as
 //! [`News`]. The driver is the apply thread in a server, and a simulated turn in the simulator. The driver transfers
 //! snapshots and writes checkpoints, and the node asks other members for repairs.
 //!
@@ -79,12 +79,12 @@ impl<W> Task<W> {
 /// The action that the driver must take for a task.
 #[derive(Debug)]
 pub enum Step<W> {
-    /// Call [`Applier::apply`] for each [`Applier::next_entry`], report the index from [`Applier::take_reached`] to the
-    /// node, and call [`Applier::conclude`].
+    /// Call [`ApplyLoop::apply`] for each [`ApplyLoop::next_entry`], report the index from [`ApplyLoop::take_reached`] to the
+    /// node, and call [`ApplyLoop::conclude`].
     Apply,
     /// Build a snapshot, and report it to the node.
     BuildSnapshot,
-    /// Install the snapshot that arrived, and call [`Applier::installed`].
+    /// Install the snapshot that arrived, and call [`ApplyLoop::installed`].
     Install(SnapshotPoint),
     /// Run work that the driver defined itself.
     Own(W),
@@ -119,7 +119,7 @@ pub enum News {
     Differs(u64),
     /// The store is in quarantine, and no other member can replace it. Only an operator may decide to serve its data
     /// anyway.
-    NobodyToRepair,
+    NoRepairSource,
     /// More entries arrived during the quarantine than may wait in memory. The process must restart and read them from
     /// its write-ahead log.
     TooMuchHeld,
@@ -143,7 +143,7 @@ pub(crate) fn apply_to(
 }
 
 /// The state of the apply loop.
-pub struct Applier<W> {
+pub struct ApplyLoop<W> {
     /// The store. Unless [`Self::is_at_rest`] is true, the driver may change it only as a [`Step`] requests.
     pub store: Store,
     own_id: u64,
@@ -163,7 +163,7 @@ pub struct Applier<W> {
     news: Vec<News>,
 }
 
-impl<W> Applier<W> {
+impl<W> ApplyLoop<W> {
     /// Creates the apply loop of the member `own_id`.
     pub fn new(store: Store, own_id: u64) -> Self {
         Self {
@@ -246,7 +246,7 @@ impl<W> Applier<W> {
             Task::Install(point) => return Some(Step::Install(point)),
             Task::FoundBroken(reason) => self.found_broken(reason),
             Task::GiveUpRepair if is_trusted => {}
-            Task::GiveUpRepair => self.news.push(News::NobodyToRepair),
+            Task::GiveUpRepair => self.news.push(News::NoRepairSource),
             Task::RepairRecords { from, reply } if is_trusted => return self.repair_records(from, reply),
             Task::RecordsRepaired if is_trusted => return self.records_repaired(),
             Task::RecordsLost => self.lose_records(),

@@ -128,7 +128,7 @@ pub(crate) enum LogFault {
     /// This member has committed an entry at `index` that differs from the leader's entry.
     Differs { index: u64 },
     /// The sender acknowledged entries that this leader's log never held.
-    OfSender,
+    SenderAhead,
 }
 
 /// The Raft state of one member.
@@ -240,7 +240,7 @@ impl Consensus {
         {
             // A member that led in this term and then restarted may get acknowledgements for entries that it sent but
             // never synced. That is no fault.
-            return self.is_leader().then_some(LogFault::OfSender);
+            return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
         if message.msg_type == MessageType::MsgAppendResponse && message.reject {

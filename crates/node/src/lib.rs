@@ -4,10 +4,10 @@
 //! library can be replaced.
 
 pub mod addresses;
-mod alone;
 pub mod api;
 pub mod apply;
 mod consensus;
+mod force_new_cluster;
 
 mod leases;
 pub mod node;
@@ -19,5 +19,5 @@ mod tests;
 pub mod wal;
 pub mod wire;
 
-pub use alone::force_new_cluster;
+pub use force_new_cluster::force_new_cluster;
 pub use node::Node;

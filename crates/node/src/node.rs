@@ -13,8 +13,8 @@ mod handover;
 mod integrity;
 mod leases;
 mod members;
+mod read_index;
 mod record_repair;
-mod rounds;
 mod v2_clock;
 mod writes;
 
@@ -564,7 +564,7 @@ impl Node {
                 self.effects.push(Effect::LogTooShort { acknowledged, last_index });
             }
             Some(LogFault::Differs { index }) => self.effects.push(Effect::LogDiffers { index }),
-            Some(LogFault::OfSender) => {
+            Some(LogFault::SenderAhead) => {
                 self.send_kind(from, Kind::LogDiffers(LogDiffers { term: self.consensus.term(), last_index }));
             }
         }

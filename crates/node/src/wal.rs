@@ -237,7 +237,7 @@ impl Wal {
 
     /// Opens the log like [`Self::open`], but removes damaged segments that a store at `applied_index` does not need.
     /// Also returns the damage that was removed.
-    pub fn open_behind(
+    pub fn open_for_store(
         disk: Arc<dyn Disk>,
         folder: &str,
         config: WalConfig,
@@ -348,7 +348,7 @@ impl Wal {
     /// Durably records that a new process has taken over the log, and returns the incarnation number of that process.
     /// The number derives from the frame counter, so it exceeds that of every earlier process regardless of the wall
     /// clock.
-    pub fn begin_life(&mut self) -> Result<u64, DiskError> {
+    pub fn next_incarnation(&mut self) -> Result<u64, DiskError> {
         let number = INCARNATION_BASE + self.next_frame;
         self.write(&[Record::HardState(self.hard_state)])?;
         Ok(number)

@@ -3,8 +3,8 @@
 use crate::{Purpose, failed};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
-use quorate_backup::depot::{DepotError, Listed, SMALL_BYTES_MAX};
 use quorate_backup::names::run_of;
+use quorate_backup::storage::{Listed, SMALL_BYTES_MAX, StorageError};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -20,14 +20,14 @@ pub(crate) struct Folder {
 
 impl Folder {
     /// To write, the folder must be empty or hold backups: whoever may order a backup shall not fill any other.
-    pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), DepotError> {
+    pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
-            return Err(DepotError(format!("{path}: a folder needs its whole path, from / on")));
+            return Err(StorageError(format!("{path}: a folder needs its whole path, from / on")));
         }
         let names = names_in(Path::new(path)).map_err(|error| failed(path, &error))?;
         let is_ours = |name: &String| name == "lost+found" || run_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
-            return Err(DepotError(format!("{path}: this folder holds other things; make an empty one for backups")));
+            return Err(StorageError(format!("{path}: this folder holds other things; make an empty one for backups")));
         }
 
         let store = LocalFileSystem::new_with_prefix(path).map_err(|error| failed(path, &error))?;
@@ -35,7 +35,7 @@ impl Folder {
     }
 
     /// Makes the uppermost folder of an object. It is closed to other users, like a member's data.
-    pub(crate) fn prepare(&self, name: &str) -> Result<(), DepotError> {
+    pub(crate) fn prepare(&self, name: &str) -> Result<(), StorageError> {
         let Some((order, _)) = name.split_once('/') else { return Ok(()) };
         match DirBuilder::new().mode(0o700).create(self.root.join(order)) {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed("cannot write", order, &error)),
@@ -43,7 +43,7 @@ impl Folder {
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError> {
+    pub(crate) fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         let mut bytes = Vec::new();
         let read = File::open(self.root.join(name)).and_then(|file| file.take(SMALL_BYTES_MAX).read_to_end(&mut bytes));
         let read = unless_absent(read).map_err(|error| self.failed("cannot read", name, &error))?;
@@ -51,7 +51,7 @@ impl Folder {
     }
 
     /// The files below a folder (empty: below those of all orders).
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError> {
+    pub(crate) fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
         // A place that is gone is not an empty one.
         let orders = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
         let mut listed = Vec::new();
@@ -85,7 +85,7 @@ impl Folder {
     }
 
     /// Removes files, and the folders that this leaves empty.
-    pub(crate) fn remove(&self, names: &[String]) -> Result<(), DepotError> {
+    pub(crate) fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         for name in names {
             let removed = unless_absent(fs::remove_file(self.root.join(name)));
             removed.map_err(|error| self.failed("cannot remove", name, &error))?;
@@ -96,7 +96,7 @@ impl Folder {
         Ok(())
     }
 
-    fn failed(&self, what: &str, name: &str, error: &io::Error) -> DepotError {
+    fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
         failed(&format!("{what} {}", self.root.join(name).display()), error)
     }
 }

@@ -17,7 +17,7 @@ use object_store::{
     BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
 };
 use odd_names::SkipOddNames;
-use quorate_backup::depot::{Depot, DepotError, Listed, Part, SMALL_BYTES_MAX, Upload};
+use quorate_backup::storage::{Listed, ObjectStorage, Part, SMALL_BYTES_MAX, StorageError, Upload};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -30,7 +30,7 @@ const PART_BYTES: usize = 16 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a depot is opened for.
+/// What an object storage is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.
@@ -49,8 +49,8 @@ pub struct Objects {
     folder: Option<Folder>,
 }
 
-/// Opens a depot. Reaches nobody yet; of a folder it looks whether it is there.
-pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
+/// Opens an object storage. Reaches nobody yet; of a folder it looks whether it is there.
+pub fn open(url: &str, purpose: Purpose) -> Result<Objects, StorageError> {
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("backup-net").enable_all().build();
     let runtime = runtime.map_err(|error| failed("cannot start a thread", &error))?;
     let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
@@ -60,17 +60,17 @@ pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
     }
     // With one of two providers built in, the HTTP client does not choose by itself. Whoever was here first chose the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let (retries, patience) = match purpose {
+    let (retries, timeout) = match purpose {
         Purpose::Upload => (2, Duration::from_secs(10)),
         Purpose::Read => (12, Duration::from_secs(180)),
     };
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: retries, retry_timeout: patience };
+    let retry = RetryConfig { backoff, max_retries: retries, retry_timeout: timeout };
     let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_connect_timeout(CONNECT_TIMEOUT);
     let bucket = rest.split('/').next().unwrap_or_default();
     let root = Path::parse(rest[bucket.len()..].trim_matches('/')).map_err(|error| failed("the URL", &error))?;
     if bucket.is_empty() {
-        return Err(DepotError(format!("{url}: a bucket is missing")));
+        return Err(StorageError(format!("{url}: a bucket is missing")));
     }
     let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
         "s3" | "s3a" => {
@@ -88,7 +88,7 @@ pub fn open(url: &str, purpose: Purpose) -> Result<Objects, DepotError> {
             let builder = builder.with_client_options(allowing_http(options, "AZURE_ALLOW_HTTP"));
             builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
         }
-        _ => return Err(DepotError(format!("{url}: say s3://, gs://, az:// or file://"))),
+        _ => return Err(StorageError(format!("{url}: say s3://, gs://, az:// or file://"))),
     };
     let store = built.map_err(|error| failed(url, &error))?;
     Ok(Objects { runtime, store, root, folder: None })
@@ -99,7 +99,7 @@ fn allowing_http(options: ClientOptions, variable: &str) -> ClientOptions {
 }
 
 /// An error with its causes, in one line.
-fn failed(what: &str, error: &dyn std::error::Error) -> DepotError {
+fn failed(what: &str, error: &dyn std::error::Error) -> StorageError {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -109,33 +109,33 @@ fn failed(what: &str, error: &dyn std::error::Error) -> DepotError {
         }
         cause = error.source();
     }
-    DepotError(format!("{what}: {}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
+    StorageError(format!("{what}: {}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
 }
 
 impl Objects {
-    fn path(&self, name: &str) -> Result<Path, DepotError> {
+    fn path(&self, name: &str) -> Result<Path, StorageError> {
         Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| failed(name, &error))
     }
 
     /// The same for an object that is written.
-    fn new_path(&self, name: &str) -> Result<Path, DepotError> {
+    fn new_path(&self, name: &str) -> Result<Path, StorageError> {
         self.folder.as_ref().map_or(Ok(()), |folder| folder.prepare(name))?;
         self.path(name)
     }
 }
 
-impl Depot for Objects {
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), DepotError> {
+impl ObjectStorage for Objects {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         let path = self.new_path(name)?;
         let put = self.runtime.block_on(self.store.put(&path, bytes.into()));
         put.map(drop).map_err(|error| failed("cannot write", &error))
     }
 
-    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, DepotError> {
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
         Ok(Box::new(Large { objects: self, name: name.to_owned(), parts: None, pending: Vec::new() }))
     }
 
-    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError> {
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         if let Some(folder) = &self.folder {
             return folder.get(name);
         }
@@ -148,7 +148,7 @@ impl Depot for Objects {
         }
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError> {
+    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
         if let Some(files) = &self.folder {
             return files.list(folder);
         }
@@ -169,7 +169,7 @@ impl Depot for Objects {
         Ok(objects)
     }
 
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a> {
+    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         let fetch = move |part: Part| async move {
             let path = self.path(&part.name)?;
             self.store.get_range(&path, part.range).await.map_err(|error| failed("cannot read", &error))
@@ -178,7 +178,7 @@ impl Depot for Objects {
         Box::new(std::iter::from_fn(move || self.runtime.block_on(fetched.next())))
     }
 
-    fn remove(&self, names: &[String]) -> Result<(), DepotError> {
+    fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         if let Some(folder) = &self.folder {
             return folder.remove(names);
         }
@@ -202,7 +202,7 @@ struct Large<'a> {
 }
 
 impl Large<'_> {
-    fn send(&mut self) -> Result<(), DepotError> {
+    fn send(&mut self) -> Result<(), StorageError> {
         let part = std::mem::take(&mut self.pending);
         let parts = match &mut self.parts {
             Some(parts) => parts,
@@ -218,7 +218,7 @@ impl Large<'_> {
 }
 
 impl Upload for Large<'_> {
-    fn write(&mut self, bytes: Bytes) -> Result<(), DepotError> {
+    fn write(&mut self, bytes: Bytes) -> Result<(), StorageError> {
         self.pending.extend_from_slice(&bytes);
         // Some storages want parts of one length.
         while self.pending.len() >= PART_BYTES {
@@ -229,7 +229,7 @@ impl Upload for Large<'_> {
         Ok(())
     }
 
-    fn finish(mut self: Box<Self>) -> Result<(), DepotError> {
+    fn finish(mut self: Box<Self>) -> Result<(), StorageError> {
         // One request leaves nothing behind if the member is killed.
         if self.parts.is_none() {
             return self.objects.put(&self.name, std::mem::take(&mut self.pending).into());

@@ -18,7 +18,7 @@ use crate::auto::Token;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::request::Gate;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, lock_folders, open_data};
 use ports::{Claims, Clients, Tls};
@@ -151,14 +151,14 @@ impl Server {
             metrics.clone(),
             &threads,
         )?;
-        let (backend, peers) = (member.handle().clone(), member.peers().clone());
+        let (handle, peers) = (member.handle().clone(), member.peers().clone());
 
         let backup = backup_of(&config, &member, backup_key);
         tokio::spawn(backup.clone().run(member.log_hold(), room::free_bytes));
-        tokio::spawn(notices::log_changes(backend.reader().clone()));
+        tokio::spawn(notices::log_changes(handle.reader().clone()));
         tokio::spawn(notices::watch_open_files());
         tokio::spawn(room::keep_reserve(data::folders(&config)));
-        tokio::spawn(history::keep(metrics.clone(), backend.reader().clone(), config.data_dir.clone()));
+        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.data_dir.clone()));
 
         let (stop, stopped) = watch::channel(false);
         let tracing = config.operability.tracing.clone().map(|wanted| {
@@ -169,10 +169,10 @@ impl Server {
 
         let settings = settings::of_requests(&config, threads.count());
         let gate =
-            Gate::new(backend.clone(), peers.clone(), backup.clone(), authenticator, metrics.clone(), tracer, settings);
-        let surface = Arc::new(ClientSurface {
+            Gate::new(handle.clone(), peers.clone(), backup.clone(), authenticator, metrics.clone(), tracer, settings);
+        let server = Arc::new(ServerState {
             gate: Arc::new(gate),
-            backend: backend.clone(),
+            handle: handle.clone(),
             metrics,
             features: config.operability.features,
             debug_pages: config.operability.debug_pages,
@@ -184,10 +184,9 @@ impl Server {
         });
 
         let (ready, readiness) = watch::channel(false);
-        let mut clients = listeners.serve(&config, &member, &surface, &readiness, &stopped);
+        let mut clients = listeners.serve(&config, &member, &server, &readiness, &stopped);
         let served = std::mem::take(&mut clients.served);
-        let publishing =
-            tokio::spawn(become_ready(backend, config, served, greeting, ready, peers, rights_are_certain));
+        let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
         Ok(Self { member, backup, clients, readiness, stop, publishing, exporting })
     }
 
@@ -254,6 +253,6 @@ fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<
         key,
     };
 
-    let (backend, peers) = (running.handle().clone(), running.peers().clone());
-    Backup::new(backend, peers, data::folders(config), config.backup.clone(), member, config.force_new_cluster)
+    let (handle, peers) = (running.handle().clone(), running.peers().clone());
+    Backup::new(handle, peers, data::folders(config), config.backup.clone(), member, config.force_new_cluster)
 }

@@ -19,9 +19,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// How long one member may take to answer a member that joins, as in etcd.
-const JOIN_PATIENCE: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long it may take when the answer is only a precaution, as in etcd.
-const LOOK_PATIENCE: Duration = Duration::from_secs(1);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The oldest cluster version that this release joins.
 const CLUSTER_VERSION_MIN: MinorVersion = MinorVersion { major: 3, minor: 0 };
 
@@ -58,7 +58,7 @@ pub(crate) async fn join(config: &Config, dialer: &TlsDialer) -> anyhow::Result<
         "cannot fetch cluster info from peer urls: --initial-cluster names no other member, and to join a cluster this one has to \
          know one that runs"
     );
-    let Some(cluster) = ask_members(&urls, dialer, JOIN_PATIENCE, true).await else {
+    let Some(cluster) = ask_members(&urls, dialer, JOIN_TIMEOUT, true).await else {
         bail!(
             "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs \
              (asked: {}). One of them must be a running member of the cluster",
@@ -97,7 +97,7 @@ pub(crate) async fn check_new(
     own_id: u64,
     own_cluster_id: u64,
 ) -> anyhow::Result<Option<Beginning>> {
-    let Some(cluster) = ask_members(&remote_urls(config), dialer, LOOK_PATIENCE, false).await else {
+    let Some(cluster) = ask_members(&remote_urls(config), dialer, CHECK_TIMEOUT, false).await else {
         return Ok(Some(Beginning::Empty));
     };
     let is_own = cluster.id == own_cluster_id;
@@ -195,12 +195,12 @@ fn remote_urls(config: &Config) -> Vec<String> {
 }
 
 /// Asks one after the other. The first answer counts; the others only add whom they have heard of, and are not waited for as long.
-async fn ask_members(urls: &[String], dialer: &TlsDialer, patience: Duration, is_logged: bool) -> Option<Cluster> {
+async fn ask_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_logged: bool) -> Option<Cluster> {
     let mut first: Option<Cluster> = None;
     for url in urls {
         let Ok(address) = parse_url(url) else { continue };
-        let patience = if first.is_some() { LOOK_PATIENCE } else { patience };
-        let failure = match fetch(&address, "/members", dialer, patience).await {
+        let timeout = if first.is_some() { CHECK_TIMEOUT } else { timeout };
+        let failure = match fetch(&address, "/members", dialer, timeout).await {
             Ok(fetched) => match (parse_members(&fetched), &mut first) {
                 (Some(cluster), Some(first)) => {
                     // A member of another cluster knows nothing of this one.
@@ -329,7 +329,7 @@ async fn is_compatible(urls: &[String], dialer: &TlsDialer) -> bool {
     let mut is_compatible = false;
     for url in urls {
         let Ok(address) = parse_url(url) else { continue };
-        let Ok(fetched) = fetch(&address, "/version", dialer, JOIN_PATIENCE).await else { continue };
+        let Ok(fetched) = fetch(&address, "/version", dialer, JOIN_TIMEOUT).await else { continue };
         let Ok(versions) = serde_json::from_slice::<serde_json::Value>(&fetched.body) else { continue };
         let Some(text) = versions.get("etcdcluster").and_then(|text| text.as_str()) else { continue };
         let Some(version) = MinorVersion::parse(text) else { continue };

@@ -21,6 +21,6 @@ mod proxy;
 mod remote;
 mod request;
 mod service;
-mod surface;
+mod state;
 mod v2;
 mod v2_accounts;

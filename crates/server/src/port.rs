@@ -4,8 +4,8 @@
 
 use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
 use crate::http as plain_http;
-use crate::request::{Door, Origin, Stopping};
-use crate::surface::ClientSurface;
+use crate::request::{ClientProtocol, Origin, Stopping};
+use crate::state::ServerState;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -25,22 +25,17 @@ use tokio::sync::{Semaphore, watch};
 pub(crate) async fn accept_clients(
     listener: Listener,
     traffic: Traffic,
-    surface: Arc<ClientSurface>,
+    server: Arc<ServerState>,
     room: Arc<Semaphore>,
     stopped: watch::Receiver<bool>,
 ) {
-    let (stopping, threads) = (stopped.clone(), surface.threads.clone());
-    let serve = move |accepted: Accepted| serve_client(accepted, traffic, surface.clone(), stopped.clone());
+    let (stopping, threads) = (stopped.clone(), server.threads.clone());
+    let serve = move |accepted: Accepted| serve_client(accepted, traffic, server.clone(), stopped.clone());
     accept_all(listener, room, &threads, stopping, serve).await;
 }
 
 /// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
-async fn serve_client(
-    accepted: Accepted,
-    traffic: Traffic,
-    shared: Arc<ClientSurface>,
-    shutdown: watch::Receiver<bool>,
-) {
+async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerState>, shutdown: watch::Receiver<bool>) {
     let (info, load) = ConnectionInfo::open(&accepted, traffic, &shared.loads);
     shared.metrics.counts.client_connections.add(1);
     let metrics = shared.metrics.clone();
@@ -48,9 +43,9 @@ async fn serve_client(
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
 
     // The connection gets two handlers: one for whole requests that bypass hyper, and one for all other requests.
-    let (surface, client, stopping) = (shared.clone(), info.clone(), shutdown.clone());
+    let (server, client, stopping) = (shared.clone(), info.clone(), shutdown.clone());
     let whole =
-        move |request: Request<Bytes>| answer_plain(&surface, &client, request.map(Sent::Whole), stopping.clone());
+        move |request: Request<Bytes>| answer_plain(&server, &client, request.map(Sent::Whole), stopping.clone());
     let client = info.clone();
     let answer = move |request, stopping| answer(&shared, &client, request, stopping);
     let answers = (answer, Some(Box::new(whole) as connection::Answerer));
@@ -74,12 +69,12 @@ enum Begun {
 /// Answers a gRPC call or an HTTP request. The steps that do not wait run before the future is created. This keeps the
 /// future small, which matters because it is moved into a task of its own.
 fn answer(
-    surface: &Arc<ClientSurface>,
+    server: &Arc<ServerState>,
     info: &ConnectionInfo,
     request: Request<Incoming>,
     stopping: Stopping,
 ) -> impl Future<Output = Response<ReplyBody>> + Send + use<> {
-    let begun = begin(surface, info, request, stopping);
+    let begun = begin(server, info, request, stopping);
     async move {
         match begun {
             Begun::Done(response) => response,
@@ -93,17 +88,17 @@ fn answer(
 }
 
 /// Routes a request to the gRPC services or to plain HTTP, and starts it.
-fn begin(surface: &Arc<ClientSurface>, info: &ConnectionInfo, request: Request<Incoming>, stopping: Stopping) -> Begun {
+fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>, stopping: Stopping) -> Begun {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
-        return Begun::Plain(answer_plain(surface, info, Sent::arriving(request), stopping));
+        return Begun::Plain(answer_plain(server, info, Sent::arriving(request), stopping));
     }
 
     let path = full_path(&request);
     match Method::find(path) {
         Some(method) => {
             let (parts, body) = request.into_parts();
-            match open(&surface.gate, Origin::new(Door::Grpc, info), method, &parts.headers, body, stopping) {
+            match open(&server.gate, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body, stopping) {
                 Opened::Done(outcome) => Begun::Done(response(outcome)),
                 Opened::Call(call) => Begun::Call(call),
             }
@@ -114,14 +109,14 @@ fn begin(surface: &Arc<ClientSurface>, info: &ConnectionInfo, request: Request<I
 
 /// Answers a request that is not a gRPC call.
 fn answer_plain(
-    surface: &Arc<ClientSurface>,
+    server: &Arc<ServerState>,
     info: &ConnectionInfo,
     request: Request<Sent>,
     stopping: Stopping,
 ) -> Answering {
     match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
-        None => plain_http::answer(surface, info, request, stopping),
+        None => plain_http::answer(server, info, request, stopping),
     }
 }
 
@@ -173,8 +168,8 @@ mod tests {
         fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
             size_of::<F>()
         }
-        let whole = bytes(|surface: &'static Arc<ClientSurface>, info: &'static ConnectionInfo, request, stopping| {
-            answer(surface, info, request, stopping)
+        let whole = bytes(|server: &'static Arc<ServerState>, info: &'static ConnectionInfo, request, stopping| {
+            answer(server, info, request, stopping)
         });
         assert!(whole <= 1_024, "{whole} bytes");
     }

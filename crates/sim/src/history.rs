@@ -26,7 +26,7 @@ pub enum Request {
 
 /// What a client was told.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum Observed {
     /// Of a command: the revision in the header, and the body without headers.
     Command {
         /// The store's revision behind the command.
@@ -51,7 +51,7 @@ pub enum Outcome {
     /// No word: it may have happened, or may still happen, or not.
     Unknown,
     /// It happened.
-    Answered(Answer),
+    Answered(Observed),
     /// It was decided against, by the store.
     Rejected(Error),
     /// It certainly did not happen, anywhere, and never will.

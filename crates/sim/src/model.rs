@@ -183,7 +183,7 @@ impl Model {
             if let Some(error) = self.limits.refuse(operation) {
                 return Err(error);
             }
-            self.accounts.judge(caller, operation, &self.leases)?;
+            self.accounts.authorize(caller, operation, &self.leases)?;
         }
         let mut draft = Draft { revision: self.revision + 1, changes: Vec::new() };
         let body = match command.operation.as_ref() {

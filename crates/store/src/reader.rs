@@ -311,8 +311,8 @@ impl StoreReader {
 
     /// Returns the revision of the latest compaction whose unreachable versions have all been removed from the index. A
     /// compaction request with `physical` set waits for this.
-    pub fn compacted_revision(&self) -> i64 {
-        self.core.compacted_revision.load(Acquire)
+    pub fn pruned_revision(&self) -> i64 {
+        self.core.pruned_revision.load(Acquire)
     }
 
     /// Returns the users, roles and permissions of the applied state.

@@ -478,7 +478,7 @@ fn forge_stream(mutator: &mut Mutator, stream: &[u8]) -> Vec<u8> {
 /// What a store would tell a sender that it has.
 fn list_of(store: &Store, sender: &Store) -> Vec<u8> {
     let mut list = Vec::new();
-    store.receive().unwrap().tell_own(&offer(&sender.snapshot().checkpoint), &mut |piece| {
+    store.receive().unwrap().list_own(&offer(&sender.snapshot().checkpoint), &mut |piece| {
         list.extend_from_slice(&piece);
         true
     });
@@ -495,7 +495,7 @@ fn receive_difference(sender: &Store, disk: &MemoryDisk, list: &[u8]) -> Option<
         let mut store = open(disk)?;
         let mut sink = store.receive()?;
         let snapshot = sender.snapshot();
-        sink.tell_own(&offer(&snapshot.checkpoint), &mut |_| true);
+        sink.list_own(&offer(&snapshot.checkpoint), &mut |_| true);
         let mut source = snapshot.source()?.without(known.finish());
         while let Some(piece) = source.next()? {
             sink.write(&piece)?;

@@ -354,7 +354,7 @@ fn send(from: &mut Store, to: &mut Store) -> (usize, u64) {
     let mut sink = to.receive().unwrap();
     let mut known = Known::default();
     let snapshot = from.snapshot();
-    sink.tell_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
     let mut source = snapshot.source().unwrap().without(known.finish());
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {

@@ -204,6 +204,6 @@ fn a_compaction_that_arrives_during_a_rewrite_is_finished() {
 
         apply(&mut store, 202, Operation::Compact(CompactionRequest { revision: 190, physical: true }));
         while store.maintain(1_024).unwrap() {}
-        assert_eq!(store.reader().compacted_revision(), 190, "after {steps} steps");
+        assert_eq!(store.reader().pruned_revision(), 190, "after {steps} steps");
     }
 }

@@ -30,7 +30,7 @@ pub fn is_contested(mark: &BackupMark) -> bool {
 }
 
 /// Whether the cluster with this mark wrote a manifest. `NotHeld`: it is missing, or older than the mark remembers.
-pub(super) fn judge(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
+pub(super) fn check_owner(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
     match manifest {
         Some(manifest) if manifest.token == 0 || mark.tokens.contains(&manifest.token) => Ok(()),
         Some(manifest) if manifest.token_count + TOKENS_MAX as u64 > mark.token_count => Err(Failure::Superseded),
@@ -40,8 +40,8 @@ pub(super) fn judge(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Res
 
 /// Reads the manifest, and checks that this cluster wrote it with this member's key.
 pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManifest, Failure> {
-    let manifest = manifest::read(work.depot, work.folder)?;
-    judge(manifest.as_ref(), mark)?;
+    let manifest = manifest::read(work.storage, work.folder)?;
+    check_owner(manifest.as_ref(), mark)?;
 
     let (manifest, own) = (manifest.ok_or(Failure::NotHeld)?, id_of(work.member.key.as_ref()));
     if manifest.key_id == own { Ok(manifest) } else { Err(Failure::Passing(other_key(own, Some(manifest.key_id)))) }
@@ -75,7 +75,7 @@ pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Res
 fn entries_of(work: &Work<'_>, run: &Run, log: LogName) -> Result<Vec<LogEntry>, Failure> {
     let object = run.object(Name::Log(log));
     let mut reader = ObjectReader::new(&object.name, work.member.key.clone());
-    for part in work.depot.read(parts(object).collect()) {
+    for part in work.storage.read(parts(object).collect()) {
         reader.add(&part?);
     }
 

@@ -5,11 +5,11 @@
 
 use super::Work;
 use crate::catalog::{Run, Stretch};
-use crate::depot::{DepotError, Listed};
 use crate::manifest;
 use crate::names::{BaseName, Name};
 use crate::object::{PART_BYTES, ReadBack};
 use crate::piece::PieceError;
+use crate::storage::{Listed, StorageError};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The rate for old objects that this uploader has not read yet, bytes per ms.
@@ -147,7 +147,7 @@ impl Inventory {
     }
 
     /// Reads what is due. Returns whether the findings may have changed.
-    pub(super) fn read(&mut self, work: &Work<'_>) -> Result<bool, DepotError> {
+    pub(super) fn read(&mut self, work: &Work<'_>) -> Result<bool, StorageError> {
         let (now_ms, mut bytes, mut has_news) = (work.now.ms, 0, false);
         for _ in 0..TURN_REQUESTS {
             let Some((urgency, mut read_back)) = self.next(work) else { break };
@@ -188,14 +188,14 @@ impl Inventory {
         &mut self,
         read_back: &mut ReadBack,
         work: &Work<'_>,
-    ) -> Result<Option<Result<(), PieceError>>, DepotError> {
-        let (outcome, name) = (read_back.step(work.depot), &read_back.object().name);
+    ) -> Result<Option<Result<(), PieceError>>, StorageError> {
+        let (outcome, name) = (read_back.step(work.storage), &read_back.object().name);
         let failures = self.failing.take_if(|(failing, _)| failing == name).map_or(0, |(_, failures)| failures);
         if outcome.is_ok() {
             return outcome;
         }
 
-        manifest::read(work.depot, work.folder)?;
+        manifest::read(work.storage, work.folder)?;
         if failures + 1 >= FAILURES_MAX {
             return Ok(Some(Err(PieceError::Damaged("it cannot be read"))));
         }

@@ -114,12 +114,12 @@ impl LogUpload {
         let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
         let name = Name::Log(LogName { first: first.first, ..*last });
         // Without it the small ones stay.
-        if work.depot.put(&name.path(work.folder), joined.into()).is_err() {
+        if work.storage.put(&name.path(work.folder), joined.into()).is_err() {
             return Vec::new();
         }
         let names: Vec<String> = small.iter().map(|(name, _)| Name::Log(*name).path(work.folder)).collect();
         // Those that stay do no harm.
-        let _ = work.depot.remove(&names);
+        let _ = work.storage.remove(&names);
         names
     }
 }
@@ -128,11 +128,11 @@ impl LogUpload {
 fn put_while_held(work: &Work<'_>, mark: &BackupMark, name: LogName, piece: Bytes) -> Result<(), Failure> {
     let path = Name::Log(name).path(work.folder);
     hold::confirm(work, mark)?;
-    work.depot.put(&path, piece)?;
+    work.storage.put(&path, piece)?;
 
     let confirmed = hold::confirm(work, mark);
     if matches!(confirmed, Err(Failure::Superseded)) {
-        work.depot.remove(&[path])?;
+        work.storage.remove(&[path])?;
     }
     confirmed.map(drop)
 }

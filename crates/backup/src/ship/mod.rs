@@ -10,11 +10,11 @@ mod log;
 mod standby;
 mod uploader;
 
-use crate::depot::{Depot, DepotError};
 use crate::key::{self, Key};
 use crate::names;
 use crate::piece::Press;
 use crate::retention::Pruned;
+use crate::storage::{ObjectStorage, StorageError};
 pub use hold::is_contested;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
@@ -99,8 +99,8 @@ enum Failure {
     Lacking,
 }
 
-impl From<DepotError> for Failure {
-    fn from(error: DepotError) -> Self {
+impl From<StorageError> for Failure {
+    fn from(error: StorageError) -> Self {
         Self::Passing(error.0)
     }
 }
@@ -118,7 +118,7 @@ struct Work<'a> {
     folder: &'a str,
     view: &'a BackupView,
     now: Now,
-    depot: &'a dyn Depot,
+    storage: &'a dyn ObjectStorage,
     log: &'a mut LogReader,
     press: &'a mut Press,
 }
@@ -199,8 +199,8 @@ impl Shipper {
         view.running().is_some_and(|(order, _)| order.run == self.order.run)
     }
 
-    /// Does what is due. `depot`: that of the order's URL.
-    pub fn turn(&mut self, now: Now, view: &BackupView, depot: &dyn Depot) -> Turn {
+    /// Does what is due. `storage`: that of the order's URL.
+    pub fn turn(&mut self, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Turn {
         if !self.is_wanted(view) {
             return Turn::default();
         }
@@ -210,7 +210,7 @@ impl Shipper {
         }
 
         let Self { member, order, folder, mark, log, press, role } = self;
-        let mut work = Work { member, order, folder, view, now, depot, log, press };
+        let mut work = Work { member, order, folder, view, now, storage, log, press };
         match role {
             Role::Standby(standby) => Turn { proposal: standby.turn(&mut work, mark), is_behind: false },
             Role::Uploader(uploader) => uploader.turn(&mut work, mark),
@@ -232,10 +232,10 @@ impl Shipper {
     }
 
     /// Uploads what is left. A member that stops does so even if it is not the uploader, since that may stop, too.
-    pub fn finish(mut self, end: End, now: Now, view: &BackupView, depot: &dyn Depot) -> Result<(), String> {
+    pub fn finish(mut self, end: End, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Result<(), String> {
         self.follow(now, view);
         let Self { member, order, folder, mark, log, press, role } = &mut self;
-        let mut work = Work { member, order, folder, view, now, depot, log, press };
+        let mut work = Work { member, order, folder, view, now, storage, log, press };
         match role {
             _ if mark.is_superseded => Ok(()),
             // A member that replays its log passes through old orders, which must get nothing more.
@@ -271,7 +271,7 @@ impl Shipper {
     }
 
     /// Pruning has ended.
-    pub fn pruned(&mut self, outcome: Result<Pruned, DepotError>) {
+    pub fn pruned(&mut self, outcome: Result<Pruned, StorageError>) {
         if let Some(uploader) = self.uploader() {
             uploader.pruned(outcome);
         }

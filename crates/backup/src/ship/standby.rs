@@ -7,9 +7,9 @@ use quorate_proto::quoratepb::{BackupMark, BackupReport};
 
 /// So long nothing may get on before another member takes over, ms: normally, when the uploader cannot be reached, and when it
 /// reports a problem.
-const PATIENCE_MS: u64 = 50_000;
-const PATIENCE_GONE_MS: u64 = 2_000;
-const PATIENCE_PROBLEM_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 50_000;
+const TIMEOUT_GONE_MS: u64 = 2_000;
+const TIMEOUT_PROBLEM_MS: u64 = 10_000;
 /// The members do not move at the same time, ms.
 const STAGGER_MS: u64 = 250;
 /// One that lacks a part of the log waits so many times as long: others may have it.
@@ -87,22 +87,22 @@ impl Standby {
     }
 
     fn takes_over(&self, work: &mut Work<'_>, mark: &BackupMark, waited_ms: u64) -> bool {
-        let patience_ms = match mark {
+        let timeout_ms = match mark {
             BackupMark { member: 0, .. } => 0,
             _ if matches!(self.trouble, Some((_, false))) => return false,
-            _ if work.now.is_uploader_gone => PATIENCE_GONE_MS,
-            BackupMark { problem, .. } if !problem.is_empty() => PATIENCE_PROBLEM_MS,
-            _ => PATIENCE_MS,
+            _ if work.now.is_uploader_gone => TIMEOUT_GONE_MS,
+            BackupMark { problem, .. } if !problem.is_empty() => TIMEOUT_PROBLEM_MS,
+            _ => TIMEOUT_MS,
         };
         let Some(waited_ms) =
-            waited_ms.checked_sub(work.now.rank * STAGGER_MS).filter(|&waited_ms| waited_ms >= patience_ms)
+            waited_ms.checked_sub(work.now.rank * STAGGER_MS).filter(|&waited_ms| waited_ms >= timeout_ms)
         else {
             return false;
         };
 
         let next = work.log.read(mark.index + 1, work.view.applied.index, 1);
         let has_log = next.is_ok_and(|next| next.first().is_none_or(|entry| entry.index == mark.index + 1));
-        has_log || waited_ms >= LACKING_FACTOR * patience_ms.clamp(STAGGER_MS, PATIENCE_PROBLEM_MS)
+        has_log || waited_ms >= LACKING_FACTOR * timeout_ms.clamp(STAGGER_MS, TIMEOUT_PROBLEM_MS)
     }
 
     /// A report, if the cluster's is wrong or getting old.

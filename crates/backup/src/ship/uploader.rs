@@ -7,13 +7,13 @@ use super::inventory::{Findings, Inventory};
 use super::log::LogUpload;
 use super::{CHECK_INTERVAL_MS, End, Failure, Member, Now, PROPOSAL_MS, Turn, Work, other_key, shortened};
 use crate::catalog::{self, Run};
-use crate::depot::DepotError;
 use crate::key::id_of;
 use crate::manifest;
 use crate::names::{self, BaseName, Name};
 use crate::object::ReadBack;
 use crate::piece::PieceError;
 use crate::retention::{self, Pruned};
+use crate::storage::StorageError;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention};
 use rand::Rng;
 
@@ -258,7 +258,7 @@ impl Uploader {
             self.write_manifest(work, mark, token, false)?;
             self.token = None;
             if !self.holds {
-                hold::compare_history(work, &catalog::list(work.depot, work.folder)?, self.done.index)?;
+                hold::compare_history(work, &catalog::list(work.storage, work.folder)?, self.done.index)?;
                 self.holds = true;
             }
         }
@@ -278,7 +278,7 @@ impl Uploader {
             }
             Err(failure) => return Err(failure),
         };
-        let run = catalog::list(work.depot, work.folder)?;
+        let run = catalog::list(work.storage, work.folder)?;
         if !self.holds {
             check_unnamed_key(work, &run)?;
             hold::compare_history(work, &run, self.done.index)?;
@@ -365,7 +365,7 @@ impl Uploader {
             has_ended,
             damaged: self.inventory.damaged().take(DAMAGED_MAX).map(|(name, _)| name.to_owned()).collect(),
         };
-        manifest::write(work.depot, work.folder, &manifest)?;
+        manifest::write(work.storage, work.folder, &manifest)?;
         self.written = manifest;
         Ok(())
     }
@@ -423,7 +423,7 @@ impl Uploader {
         self.survey_ms = 0;
     }
 
-    pub(super) fn pruned(&mut self, outcome: Result<Pruned, DepotError>) {
+    pub(super) fn pruned(&mut self, outcome: Result<Pruned, StorageError>) {
         let failure = outcome.map_or_else(Some, |pruned| {
             self.done.key_ids = pruned.key_ids;
             pruned.failure
@@ -445,7 +445,7 @@ fn check_unnamed_key(work: &Work<'_>, run: &Run) -> Result<(), Failure> {
         return Ok(());
     };
     let mut read_back = ReadBack::new(run.object(Name::Base(base)).clone(), work.member.key.clone());
-    match read_back.step(work.depot)? {
+    match read_back.step(work.storage)? {
         Some(Err(PieceError::WrongKey | PieceError::OtherKey { .. })) => {
             Err(Failure::Passing(other_key(id_of(work.member.key.as_ref()), None)))
         }

@@ -3,12 +3,12 @@
 use crate::scene::Scene;
 use quorate_backup::base;
 use quorate_backup::choice::Target;
-use quorate_backup::depot::Depot;
 use quorate_backup::key::Key;
-use quorate_backup::memory_depot::{Fault, MemoryDepot};
+use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::names::{LogName, Name, folder};
 use quorate_backup::piece::Press;
 use quorate_backup::retention::prune;
+use quorate_backup::storage::ObjectStorage;
 use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
 use quorate_testing::SeededRandom;
 use rand::SeedableRng;
@@ -34,42 +34,42 @@ fn work(scene: &mut Scene, random: &mut SeededRandom, rounds: usize) {
 }
 
 /// Does one thing to the objects. Returns its name.
-fn tamper(depot: &MemoryDepot, random: &mut SeededRandom) -> &'static str {
-    let names: Vec<String> = depot.list("").unwrap().into_iter().map(|object| object.name).collect();
+fn tamper(storage: &MemoryStorage, random: &mut SeededRandom) -> &'static str {
+    let names: Vec<String> = storage.list("").unwrap().into_iter().map(|object| object.name).collect();
     let mut pick = || &names[random.below(names.len() as u64) as usize];
     let (one, other) = (pick(), pick());
-    let (bytes, others) = (depot.contents(one).unwrap(), depot.contents(other));
+    let (bytes, others) = (storage.contents(one).unwrap(), storage.contents(other));
     let position = random.below(bytes.len().max(1) as u64) as usize;
 
     match (random.below(6), Name::read(one)) {
         (0, _) => {
-            depot.remove(&names).unwrap();
+            storage.remove(&names).unwrap();
             "emptied"
         }
         (1, _) => {
-            depot.overwrite(one, Some(bytes.slice(..position)));
+            storage.overwrite(one, Some(bytes.slice(..position)));
             "cut"
         }
         (2, _) if !bytes.is_empty() => {
             let mut changed = bytes.to_vec();
             changed[position] ^= 4;
-            depot.overwrite(one, Some(changed.into()));
+            storage.overwrite(one, Some(changed.into()));
             "changed"
         }
         (3, _) => {
-            depot.overwrite(one, others);
-            depot.overwrite(other, Some(bytes));
+            storage.overwrite(one, others);
+            storage.overwrite(other, Some(bytes));
             "swapped"
         }
         (4, Some((folder, Name::Log(log)))) => {
-            depot.overwrite(
+            storage.overwrite(
                 &Name::Log(LogName { last: log.last + random.below(30), unix_s: log.unix_s + 1, ..log }).path(folder),
                 Some(bytes),
             );
             "duplicated"
         }
         _ => {
-            depot.overwrite(one, None);
+            storage.overwrite(one, None);
             "deleted"
         }
     }
@@ -81,7 +81,7 @@ fn whatever_happens_to_the_objects_status_tells_the_truth_and_the_backup_recover
     for seed in 0..40 {
         let (mut scene, mut random) = running(seed, seed % 2 == 0);
         for step in 0..4 {
-            let what = tamper(&scene.depot, &mut random);
+            let what = tamper(&scene.storage, &mut random);
             let case = format!("seed {seed}, step {step}, {what}");
             // Until the members notice, a restore may fail, but it gives nothing that the cluster never had.
             if let Ok(end) = scene.restore(Target::End) {
@@ -114,8 +114,8 @@ fn whatever_happens_to_the_objects_status_tells_the_truth_and_the_backup_recover
 #[test]
 fn a_loss_that_cannot_be_repaired_stays_a_problem() {
     let (mut scene, mut random) = running(1, false);
-    scene.depot.overwrite(&scene.run().object(Name::Base(scene.run().bases[0])).name, None);
-    scene.depot.fail(Fault::Refused);
+    scene.storage.overwrite(&scene.run().object(Name::Base(scene.run().bases[0])).name, None);
+    scene.storage.fail(Fault::Refused);
     scene.pass(25, &mut random);
 
     for _ in 0..200 {
@@ -127,7 +127,7 @@ fn a_loss_that_cannot_be_repaired_stays_a_problem() {
 #[test]
 fn a_copy_that_cannot_be_read_is_replaced() {
     let (mut scene, mut random) = running(1, false);
-    scene.depot.lock(&scene.run().object(Name::Base(scene.run().bases[0])).name);
+    scene.storage.lock(&scene.run().object(Name::Base(scene.run().bases[0])).name);
     scene.pass(3 * NOTICE_S, &mut random);
     assert_eq!(scene.health().problem, None);
     scene.assert_restored("from a new copy");
@@ -136,9 +136,9 @@ fn a_copy_that_cannot_be_read_is_replaced() {
 #[test]
 fn another_member_takes_over_if_the_storage_refuses_only_the_uploader() {
     let (mut scene, mut random) = running(1, false);
-    let refusing = MemoryDepot::default();
+    let refusing = MemoryStorage::default();
     refusing.fail(Fault::Refused);
-    scene.machines[0].depot = refusing;
+    scene.machines[0].storage = refusing;
 
     work(&mut scene, &mut random, 6);
     assert_eq!(scene.mark().member, 2);
@@ -148,11 +148,11 @@ fn another_member_takes_over_if_the_storage_refuses_only_the_uploader() {
 #[test]
 fn members_that_do_not_share_the_place_are_a_problem() {
     let (mut scene, mut random) = running(1, false);
-    scene.machines[1].depot = MemoryDepot::default();
+    scene.machines[1].storage = MemoryStorage::default();
     scene.pass(30, &mut random);
     assert!(scene.health().problem.unwrap().contains("do not share"));
 
-    scene.machines[1].depot = scene.depot.clone();
+    scene.machines[1].storage = scene.storage.clone();
     scene.pass(10, &mut random);
     assert_eq!(scene.health(), Default::default());
 }
@@ -222,21 +222,21 @@ fn a_cluster_prunes_nothing_of_another() {
     };
     let copy = |order: &BackupOrder| {
         let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
-        base::write(&scene.depot, order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+        base::write(&scene.storage, order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
     };
-    let is_there = || !scene.depot.list(&folder(&scene.order)).unwrap().is_empty();
+    let is_there = || !scene.storage.list(&folder(&scene.order)).unwrap().is_empty();
 
     // The second shares the lineage, as a clone does that was given an order of its own.
     for other in [order(97, 97, begun_s), order(98, scene.order.run, begun_s)] {
         copy(&other);
-        assert_eq!(prune(&scene.depot, &other, Some(scene.unix_s + 10)).unwrap().objects, 0);
+        assert_eq!(prune(&scene.storage, &other, Some(scene.unix_s + 10)).unwrap().objects, 0);
     }
 
     let successor = order(99, scene.order.run, scene.unix_s);
-    prune(&scene.depot, &successor, Some(scene.unix_s + 1_000)).unwrap();
+    prune(&scene.storage, &successor, Some(scene.unix_s + 1_000)).unwrap();
     assert!(is_there(), "the successor has no copy yet");
     copy(&successor);
-    prune(&scene.depot, &successor, Some(scene.unix_s + 1_000)).unwrap();
+    prune(&scene.storage, &successor, Some(scene.unix_s + 1_000)).unwrap();
     assert!(!is_there());
 }
 
@@ -246,7 +246,7 @@ fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
     let proven = scene.mark().proven;
     scene.change(&mut random);
     let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
-    base::write(&scene.depot, &scene.order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+    base::write(&scene.storage, &scene.order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
     scene.machines[0].shipper.as_mut().unwrap().copied(Default::default(), Ok(()));
 
     scene.pass(5, &mut random);
@@ -256,13 +256,13 @@ fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
 #[test]
 fn an_uploader_with_a_gap_in_its_log_gives_way_to_a_member_without() {
     let (mut scene, mut random) = running(1, false);
-    scene.depot.fail(Fault::Refused);
+    scene.storage.fail(Fault::Refused);
     (0..150).for_each(|_| scene.change(&mut random));
     scene.pass(5, &mut random);
     scene.machines[0].tidy(0);
     scene.machines[0].shipper = None;
 
-    scene.depot.fail(Fault::None);
+    scene.storage.fail(Fault::None);
     scene.pass(60, &mut random);
     assert_eq!((scene.mark().member, scene.run().stretches().len(), scene.health()), (2, 1, Default::default()));
 }

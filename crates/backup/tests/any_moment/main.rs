@@ -1,14 +1,14 @@
-//! Two members upload one log to a depot that fails, take over from each other, and lose parts of the log. Every moment that the
+//! Two members upload one log to an object storage that fails, take over from each other, and lose parts of the log. Every moment that the
 //! objects promise is restored, and compared with what the members' store was then.
 
 mod claims;
 mod scene;
 
 use quorate_backup::choice::Target;
-use quorate_backup::depot::Depot;
-use quorate_backup::memory_depot::MemoryDepot;
+use quorate_backup::memory_storage::MemoryStorage;
 use quorate_backup::names::{LogName, Name, folder};
 use quorate_backup::piece::Press;
+use quorate_backup::storage::ObjectStorage;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest, PutRequest};
 use quorate_proto::quoratepb::BackupPiece;
@@ -40,7 +40,7 @@ fn every_promised_moment_is_given_back_as_it_was() {
             scene.ship(random, (20..40).contains(&turn));
             scene.machines.iter_mut().for_each(|machine| machine.tidy(held_bytes_max));
         }
-        // The depot is well again, and the rest gets there.
+        // The object storage is well again, and the rest gets there.
         scene.pass(300, random);
         assert_eq!(scene.health().problem, None, "seed {seed}");
         scene.assert_restored(&format!("seed {seed}"));
@@ -153,7 +153,7 @@ fn a_digest_of_the_last_release_may_be_from_the_middle_of_an_entry() {
             let head = BackupPiece { run, first, last, revision, digest, unix_s, ..BackupPiece::default() };
             let piece = Press { key: None, random: StdRng::seed_from_u64(0) }.make(head, &body);
             scene
-                .depot
+                .storage
                 .put(&Name::Log(LogName { first, last, revision, unix_s }).path(&folder(&scene.order)), piece)
                 .unwrap();
         }
@@ -169,10 +169,10 @@ fn recorded_backups_are_read() {
     {
         let folder = Path::new("tests/testdata").join(name);
         let mut scene = Scene::new(7, encrypted);
-        scene.depot = MemoryDepot::default();
+        scene.storage = MemoryStorage::default();
         for path in files(&folder) {
             let object = path.strip_prefix(&folder).expect("it is below").to_str().expect("a plain name");
-            scene.depot.put(object, std::fs::read(&path).expect("it can be read").into()).expect("it works");
+            scene.storage.put(object, std::fs::read(&path).expect("it can be read").into()).expect("it works");
         }
         let (store, reached) = scene.fill(Target::End).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!((store.reader().stats().digest, reached.compared > 0), (digest, true), "{name}");

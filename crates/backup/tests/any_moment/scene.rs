@@ -2,10 +2,10 @@
 
 use quorate_backup::base;
 use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Target, Wish};
+use quorate_backup::choice::{Selector, Target};
 use quorate_backup::health::Health;
 use quorate_backup::key::{Key, id_of};
-use quorate_backup::memory_depot::{Fault, MemoryDepot};
+use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::piece::Press;
 use quorate_backup::restore::{Reached, Source};
 use quorate_backup::ship::{self, Now, Shipper};
@@ -49,11 +49,11 @@ pub(crate) struct Machine {
     /// `None` until its process has seen the order.
     pub(crate) shipper: Option<Shipper>,
     /// Where it finds the order's place.
-    pub(crate) depot: MemoryDepot,
+    pub(crate) storage: MemoryStorage,
 }
 
 impl Machine {
-    fn new(id: u64, seed: u64, key: Option<Key>, depot: MemoryDepot) -> Self {
+    fn new(id: u64, seed: u64, key: Option<Key>, storage: MemoryStorage) -> Self {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::seeded(seed));
         let config = WalConfig { segment_bytes: 8 << 10, sync: true, keeps_spares: true, mark_seed: seed };
         let identity = Identity { cluster_id: CLUSTER_ID, member_id: id };
@@ -62,7 +62,7 @@ impl Machine {
             Store::open(disk.clone(), "store", StoreConfig { revlog: REVLOG }, bootstrap()).expect("a new store");
         let member =
             ship::Member { id, name: format!("m{id}"), cluster_id: CLUSTER_ID, cluster_token_hash: 0, home: id, key };
-        Self { disk, wal, store, member, shipper: None, depot }
+        Self { disk, wal, store, member, shipper: None, storage }
     }
 
     fn take(&mut self, entry: &LogEntry) {
@@ -103,7 +103,7 @@ impl Known {
 
 pub(crate) struct Scene {
     pub(crate) machines: Vec<Machine>,
-    pub(crate) depot: MemoryDepot,
+    pub(crate) storage: MemoryStorage,
     pub(crate) order: BackupOrder,
     pub(crate) entries: Vec<LogEntry>,
     /// By index.
@@ -124,7 +124,7 @@ impl Scene {
             key_id: id_of(key.as_ref()),
             ..BackupOrder::default()
         };
-        let mut scene = Self::empty(seed, order.clone(), MemoryDepot::default());
+        let mut scene = Self::empty(seed, order.clone(), MemoryStorage::default());
         scene.commit(vec![
             Operation::FeatureLevelSet(FeatureLevelSet { level: 3 }),
             Operation::BackupOrder(Box::new(order)),
@@ -132,12 +132,12 @@ impl Scene {
         scene
     }
 
-    fn empty(seed: u64, order: BackupOrder, depot: MemoryDepot) -> Self {
+    fn empty(seed: u64, order: BackupOrder, storage: MemoryStorage) -> Self {
         let machines =
-            (1..=2).map(|id| Machine::new(id, seed * 2 + id, order.encrypted.then(key), depot.clone())).collect();
+            (1..=2).map(|id| Machine::new(id, seed * 2 + id, order.encrypted.then(key), storage.clone())).collect();
         Self {
             machines,
-            depot,
+            storage,
             order,
             entries: Vec::new(),
             history: BTreeMap::new(),
@@ -152,7 +152,7 @@ impl Scene {
         let mut clone = Self {
             unix_s: self.unix_s,
             leases: self.leases,
-            ..Self::empty(99, self.order.clone(), self.depot.clone())
+            ..Self::empty(99, self.order.clone(), self.storage.clone())
         };
         self.entries.iter().for_each(|entry| clone.take(entry.clone()));
         clone
@@ -219,10 +219,10 @@ impl Scene {
         self.commit(operations);
     }
 
-    /// The members' turns, while the depot fails now and then and proposals get lost.
+    /// The members' turns, while the object storage fails now and then and proposals get lost.
     pub(crate) fn ship(&mut self, random: &mut SeededRandom, is_down: bool) {
         for member in 0..self.machines.len() {
-            self.depot.fail(match random.below(8) {
+            self.storage.fail(match random.below(8) {
                 _ if is_down => Fault::Refused,
                 0 => Fault::Refused,
                 1 => Fault::AnswerLost,
@@ -232,7 +232,7 @@ impl Scene {
                 self.commit(vec![operation]);
             }
         }
-        self.depot.fail(Fault::None);
+        self.storage.fail(Fault::None);
     }
 
     /// Lets time pass without new faults.
@@ -255,7 +255,7 @@ impl Scene {
             rank: number as u64,
             ..Now::default()
         };
-        let Machine { disk, store, member, shipper, depot, .. } = &mut self.machines[number];
+        let Machine { disk, store, member, shipper, storage, .. } = &mut self.machines[number];
         let seed = random.below(u64::MAX);
         let shipper = shipper.get_or_insert_with(|| {
             Shipper::new(
@@ -266,10 +266,10 @@ impl Scene {
             )
         });
 
-        let proposal = shipper.turn(now, &store.reader().backup(), depot).proposal;
+        let proposal = shipper.turn(now, &store.reader().backup(), storage).proposal;
         if shipper.wants_copy(now) {
             let press = &mut Press { key: member.key.clone(), random: StdRng::seed_from_u64(seed) };
-            let written = base::write(depot, &self.order, CLUSTER_ID, &store.moment(), self.unix_s, press);
+            let written = base::write(storage, &self.order, CLUSTER_ID, &store.moment(), self.unix_s, press);
             shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
         proposal
@@ -285,19 +285,19 @@ impl Scene {
     }
 
     pub(crate) fn run(&self) -> Run {
-        survey(&self.depot).expect("it lists").pop().expect("there is an order")
+        survey(&self.storage).expect("it lists").pop().expect("there is an order")
     }
 
     /// Restores as the command does: without the objects that turn out to be damaged.
     pub(crate) fn fill(&self, target: Target) -> Result<(Store, Reached), String> {
-        let (runs, mut wish) = (survey(&self.depot).expect("it lists"), Wish::new(target, self.unix_s));
+        let (runs, mut selector) = (survey(&self.storage).expect("it lists"), Selector::new(target, self.unix_s));
         loop {
-            let plan = wish.plan(&runs)?;
-            let source = Source::new(&self.depot, self.order.encrypted.then(key), &plan);
+            let plan = selector.plan(&runs)?;
+            let source = Source::new(&self.storage, self.order.encrypted.then(key), &plan);
             match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
                 Ok(restored) => return Ok(restored),
                 Err(error) => match source.culprit(&error).filter(|_| !error.to_string().contains("differs")) {
-                    Some(name) => drop(wish.excluded.insert(name)),
+                    Some(name) => drop(selector.excluded.insert(name)),
                     None => return Err(error.to_string()),
                 },
             }

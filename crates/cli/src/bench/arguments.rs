@@ -331,7 +331,7 @@ pub(crate) enum Work {
     Range {
         consistency: Consistency,
         extent: Extent,
-        answer: Answer,
+        answer: RangeContent,
     },
     Txn,
     /// At least as many watchers as connections.
@@ -372,7 +372,7 @@ pub(crate) enum Extent {
 
 /// What one range call asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum RangeContent {
     Pairs,
     Count,
 }
@@ -492,7 +492,7 @@ impl WorkArguments {
             Self::Range { consistency, prefix, limit, count_only, .. } => Work::Range {
                 consistency: consistency.consistency,
                 extent: if *prefix { Extent::Prefix { limit: *limit as i64 } } else { Extent::Key },
-                answer: if *count_only { Answer::Count } else { Answer::Pairs },
+                answer: if *count_only { RangeContent::Count } else { RangeContent::Pairs },
             },
             Self::Txn { .. } => Work::Txn,
             Self::Watch { watchers, .. } => Work::Watch { watchers: *watchers as usize },

@@ -4,7 +4,7 @@
 //! way at a time; what a call asks for follows from its number; and each call is recorded exactly once.
 
 use super::answers::{Watches, answer_of, next_of, requests, within};
-use super::arguments::{Answer, Consistency, Extent, Load, V2Call, Work};
+use super::arguments::{Consistency, Extent, Load, RangeContent, V2Call, Work};
 use super::connect::{Connection, MESSAGE_BYTES_MAX};
 use super::payload::{Payload, read_stamp};
 use super::schedule::{Schedule, Slot};
@@ -137,7 +137,7 @@ impl Caller {
             Work::Lease { ttl_s } => return self.lease_cycle(slot, ttl_s).await,
             Work::V2(_) => unreachable!("its clients are those of `super::v2`"),
             Work::Mixed { reads, writes, consistency } if payload.word(slot.number, 2) % (reads + writes) < reads => {
-                (0, self.range(key, consistency, Extent::Key, Answer::Pairs).await)
+                (0, self.range(key, consistency, Extent::Key, RangeContent::Pairs).await)
             }
             Work::Mixed { .. } => (1, self.put(key, slot.number).await),
         };
@@ -159,7 +159,7 @@ impl Caller {
         key_number: u64,
         consistency: Consistency,
         extent: Extent,
-        answer: Answer,
+        answer: RangeContent,
     ) -> Result<(), Status> {
         let (key, range_end, limit) = match extent {
             Extent::Key => (self.shared.payload.key(key_number), Bytes::new(), 0),
@@ -173,7 +173,7 @@ impl Caller {
             range_end,
             limit,
             serializable: consistency == Consistency::Serializable,
-            count_only: answer == Answer::Count,
+            count_only: answer == RangeContent::Count,
             ..Default::default()
         };
         answer_of(self.shared.timeout, self.kv.range(request)).await.map(drop)

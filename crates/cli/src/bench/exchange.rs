@@ -27,7 +27,7 @@ pub(crate) struct Exchange {
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     pub(crate) body: Vec<u8>,
 }
@@ -48,7 +48,7 @@ impl Exchange {
     ///
     /// # Errors
     /// The connection broke or ended, or what came is no answer in HTTP/1.1 with a length or in chunks.
-    pub(crate) async fn ask(&mut self, request: &[u8]) -> io::Result<Answer> {
+    pub(crate) async fn ask(&mut self, request: &[u8]) -> io::Result<HttpResponse> {
         self.stream.write_all(request).await?;
         loop {
             if let Some((answer, bytes)) = read_answer(&self.input)? {
@@ -71,7 +71,7 @@ fn unreadable(why: &str) -> io::Error {
 }
 
 /// The answer that `input` begins with, and how many bytes it takes; `None` if more must come.
-fn read_answer(input: &[u8]) -> io::Result<Option<(Answer, usize)>> {
+fn read_answer(input: &[u8]) -> io::Result<Option<(HttpResponse, usize)>> {
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut head = httparse::Response::new(&mut headers);
     let parsed = head.parse(input).map_err(|error| unreadable(&error.to_string()))?;
@@ -82,7 +82,7 @@ fn read_answer(input: &[u8]) -> io::Result<Option<(Answer, usize)>> {
         Framing::Length(length) => rest.get(..length).map(|body| (body.to_vec(), length)),
         Framing::Chunked => read_chunks(rest)?,
     };
-    Ok(body.map(|(body, bytes)| (Answer { status, body }, head_bytes + bytes)))
+    Ok(body.map(|(body, bytes)| (HttpResponse { status, body }, head_bytes + bytes)))
 }
 
 fn framing(headers: &[httparse::Header<'_>]) -> io::Result<Framing> {

@@ -2,7 +2,7 @@
 //!
 //! It owns the words and the layout. The invariant: text and JSON carry the same figures.
 
-use super::arguments::{Answer, Consistency, Extent, Format, Load, V2Call, Work};
+use super::arguments::{Consistency, Extent, Format, Load, RangeContent, V2Call, Work};
 use super::figures::{decimal, milliseconds, nanoseconds};
 use super::run::Measurement;
 use super::schedule::{Limit, Pace};
@@ -38,7 +38,7 @@ pub(crate) fn describe(work: Work) -> String {
                 Extent::Prefix { limit: 0 } => " of the prefix".to_owned(),
                 Extent::Prefix { limit } => format!(" of the prefix, at most {} keys", count(limit as u64)),
             };
-            let answer = if answer == Answer::Count { ", count only" } else { "" };
+            let answer = if answer == RangeContent::Count { ", count only" } else { "" };
             format!("{} range{extent}{answer}", read(consistency))
         }
         Work::Txn => "guarded update".to_owned(),

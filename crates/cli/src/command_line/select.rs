@@ -103,14 +103,14 @@ fn inherited<Action>(path: &[&'static Command<Action>]) -> impl Iterator<Item = 
     path.iter().flat_map(|command| command.inherited)
 }
 
-type Found<Action> = (Vec<&'static Command<Action>>, Vec<String>);
+type Matched<Action> = (Vec<&'static Command<Action>>, Vec<String>);
 
 /// Walks down the tree; answers the path and the arguments without the words that named it.
 pub(super) fn find<Action>(
     root: &'static Command<Action>,
     program: &str,
     arguments: &[String],
-) -> Result<Found<Action>, Refusal> {
+) -> Result<Matched<Action>, Refusal> {
     let mut path = vec![root];
     let mut arguments = arguments.to_vec();
     loop {

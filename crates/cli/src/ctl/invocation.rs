@@ -74,7 +74,7 @@ impl Invocation {
     ) -> Result<(R::Reply, Printer), Failure> {
         let (mut client, printer) = self.client().await?;
         check_names(names)?;
-        Ok((client.call_patiently(request).await?, printer))
+        Ok((client.call_without_deadline(request).await?, printer))
     }
 }
 

@@ -13,26 +13,26 @@ use quorate_go_compat::flags::Values;
 const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];
 
 /// What a folder turned out to be.
-enum Found {
+enum FolderKind {
     Ours,
     Etcds,
     /// The reason in etcdutl's words.
     Neither(String),
 }
 
-fn look(values: &Values) -> Found {
+fn look(values: &Values) -> FolderKind {
     let word = values.text("data-dir");
     let folders = Folders::new(path(word));
     if folders.has_store() {
-        return Found::Ours;
+        return FolderKind::Ours;
     }
     if folders.etcd_file().is_some() {
-        return Found::Etcds;
+        return FolderKind::Etcds;
     }
     let file = folders.member().join("snap").join("db");
     match std::fs::metadata(&file) {
-        Err(error) => Found::Neither(io_text("stat", &file.display().to_string(), &error)),
-        Ok(_) => Found::Neither(format!("{} is no file", file.display())),
+        Err(error) => FolderKind::Neither(io_text("stat", &file.display().to_string(), &error)),
+        Ok(_) => FolderKind::Neither(format!("{} is no file", file.display())),
     }
 }
 
@@ -41,15 +41,15 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
         Err(Failure::failed(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
     };
     match look(values) {
-        Found::Ours => {
+        FolderKind::Ours => {
             // Space is given back while the member runs, as it becomes free; scripts wait for these words.
             let folder: [(&str, serde_json::Value); 2] =
                 [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", 0.into())];
             log::info("backend/backend.go:602", "finished defragmenting directory", &folder);
             Ok(())
         }
-        Found::Etcds => failed("this is a folder of etcd: use etcd's own etcdutl on it, or `import` it"),
-        Found::Neither(reason) => failed(&reason),
+        FolderKind::Etcds => failed("this is a folder of etcd: use etcd's own etcdutl on it, or `import` it"),
+        FolderKind::Neither(reason) => failed(&reason),
     }
 }
 
@@ -68,24 +68,24 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
     }
     let is_newest = STORAGE_VERSIONS.contains(&(major, minor));
     match look(values) {
-        Found::Ours | Found::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(format!(
+        FolderKind::Ours | FolderKind::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(format!(
             "cannot create migration plan: version \"{major}.{minor}.0\" is not supported"
         ))),
-        Found::Ours if is_newest => {
+        FolderKind::Ours if is_newest => {
             let version: [(&str, serde_json::Value); 1] = [("storage-version", target.into())];
             log::info("etcdutl/migrate_command.go:138", "storage version up-to-date", &version);
             Ok(())
         }
-        Found::Ours => {
+        FolderKind::Ours => {
             println!(
                 "Nothing to migrate: this folder is Quorate's. To go to etcd {target}, take a snapshot of the running \
                  member (ctl snapshot save) and restore it with etcd's etcdutl."
             );
             Ok(())
         }
-        Found::Etcds => Err(Failure::failed(
+        FolderKind::Etcds => Err(Failure::failed(
             "this is a folder of etcd: use etcd's own etcdutl on it, or `import` it into one of Quorate's",
         )),
-        Found::Neither(reason) => Err(Failure::failed(reason)),
+        FolderKind::Neither(reason) => Err(Failure::failed(reason)),
     }
 }

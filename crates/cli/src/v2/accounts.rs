@@ -2,7 +2,7 @@
 
 use super::Exit;
 use super::context::{Context, name_and_password};
-use super::http::{Answer, Asked, Client};
+use super::http::{Client, HttpRequest, HttpResponse};
 use super::listing::expect_json;
 use super::show::{print, text};
 use quorate_go_compat::percent::escaped;
@@ -15,7 +15,7 @@ fn page(kind: &str, name: &str) -> String {
 }
 
 /// The document of an answer that has one of the statuses, else what it says.
-fn judged(answer: &Answer, statuses: &[u16]) -> Result<Value, Exit> {
+fn checked(answer: &HttpResponse, statuses: &[u16]) -> Result<Value, Exit> {
     let document = match answer.document() {
         Ok(document) => document,
         Err(_) if answer.body.is_empty() => Value::Null,
@@ -24,9 +24,9 @@ fn judged(answer: &Answer, statuses: &[u16]) -> Result<Value, Exit> {
     if statuses.contains(&answer.status) { Ok(document) } else { Err(Exit::usage(text(&document, "message"))) }
 }
 
-async fn ask(context: &Context, client: &Client, asked: Asked, statuses: &[u16]) -> Result<Value, Exit> {
+async fn ask(context: &Context, client: &Client, asked: HttpRequest, statuses: &[u16]) -> Result<Value, Exit> {
     let answer = client.ask(&asked, context.deadline()).await.map_err(Exit::usage)?;
-    judged(&answer, statuses)
+    checked(&answer, statuses)
 }
 
 /// A client, for users, roles and auth with its endpoints told once more.
@@ -56,12 +56,12 @@ async fn all(context: Context, kind: &str, name: &str) -> Result<(), Exit> {
         return Err(Exit::usage("No arguments accepted"));
     }
     let client = client(&context).await?;
-    let asked = Asked::new("GET", format!("/v2/auth/{kind}"));
+    let asked = HttpRequest::new("GET", format!("/v2/auth/{kind}"));
     let answer = client.ask(&asked, context.deadline()).await.map_err(Exit::usage)?;
     // As etcdctl: why users are not listed is told, why roles are not is a number.
     let listed = match kind {
         "roles" => expect_json(&answer, &[200]).map_err(Exit::usage)?,
-        _ => judged(&answer, &[200])?,
+        _ => checked(&answer, &[200])?,
     };
     let entries = listed[kind].as_array().into_iter().flatten();
     print(&entries.map(|entry| format!("{}\n", text(entry, name))).collect::<String>())
@@ -75,13 +75,13 @@ pub(super) async fn user_add(context: Context) -> Result<(), Exit> {
     let (client, given) = user(&context).await?;
     let (name, password) = name_and_password(&given, "New password: ")?;
     let body = json!({"user": name, "password": password, "roles": null});
-    ask(&context, &client, Asked::new("PUT", page("users", &name)).json(&body), &[200, 201]).await?;
+    ask(&context, &client, HttpRequest::new("PUT", page("users", &name)).json(&body), &[200, 201]).await?;
     print(&format!("User {name} created\n"))
 }
 
 pub(super) async fn user_remove(context: Context) -> Result<(), Exit> {
     let (client, name) = user(&context).await?;
-    ask(&context, &client, Asked::new("DELETE", page("users", &name)), &[200, 201]).await?;
+    ask(&context, &client, HttpRequest::new("DELETE", page("users", &name)), &[200, 201]).await?;
     print(&format!("User {name} removed\n"))
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn user_passwd(context: Context) -> Result<(), Exit> {
     let (client, name) = user(&context).await?;
     let (_, password) = name_and_password("", "New password: ")?;
     let body = json!({"user": name, "password": password, "roles": null});
-    ask(&context, &client, Asked::new("PUT", page("users", &name)).json(&body), &[200]).await?;
+    ask(&context, &client, HttpRequest::new("PUT", page("users", &name)).json(&body), &[200]).await?;
     print("Password updated\n")
 }
 
@@ -100,7 +100,7 @@ async fn user_change(context: Context, kind: &str) -> Result<(), Exit> {
     }
     let (client, name) = user(&context).await?;
     let body = json!({"user": name, "roles": null, kind: roles});
-    ask(&context, &client, Asked::new("PUT", page("users", &name)).json(&body), &[200]).await?;
+    ask(&context, &client, HttpRequest::new("PUT", page("users", &name)).json(&body), &[200]).await?;
     print(&format!("User {name} updated\n"))
 }
 
@@ -114,7 +114,7 @@ pub(super) async fn user_revoke(context: Context) -> Result<(), Exit> {
 
 pub(super) async fn user_get(context: Context) -> Result<(), Exit> {
     let (client, name) = user(&context).await?;
-    let user = ask(&context, &client, Asked::new("GET", page("users", &name)), &[200]).await?;
+    let user = ask(&context, &client, HttpRequest::new("GET", page("users", &name)), &[200]).await?;
     let roles: Vec<&str> = user["roles"].as_array().into_iter().flatten().map(|role| text(role, "role")).collect();
     // etcdctl shows an empty name in front for each role.
     let empty = " ".repeat(roles.len());
@@ -127,23 +127,23 @@ pub(super) async fn role_list(context: Context) -> Result<(), Exit> {
 
 pub(super) async fn role_add(context: Context) -> Result<(), Exit> {
     let (client, name) = role(&context).await?;
-    if ask(&context, &client, Asked::new("GET", page("roles", &name)), &[200]).await.is_ok() {
+    if ask(&context, &client, HttpRequest::new("GET", page("roles", &name)), &[200]).await.is_ok() {
         return Err(Exit::usage(format!("Role {name} already exists")));
     }
     let body = json!({"role": name, "permissions": {"kv": {"read": null, "write": null}}});
-    ask(&context, &client, Asked::new("PUT", page("roles", &name)).json(&body), &[200, 201]).await?;
+    ask(&context, &client, HttpRequest::new("PUT", page("roles", &name)).json(&body), &[200, 201]).await?;
     print(&format!("Role {name} created\n"))
 }
 
 pub(super) async fn role_remove(context: Context) -> Result<(), Exit> {
     let (client, name) = role(&context).await?;
-    ask(&context, &client, Asked::new("DELETE", page("roles", &name)), &[200, 201]).await?;
+    ask(&context, &client, HttpRequest::new("DELETE", page("roles", &name)), &[200, 201]).await?;
     print(&format!("Role {name} removed\n"))
 }
 
 pub(super) async fn role_get(context: Context) -> Result<(), Exit> {
     let (client, name) = role(&context).await?;
-    let role = ask(&context, &client, Asked::new("GET", page("roles", &name)), &[200]).await?;
+    let role = ask(&context, &client, HttpRequest::new("GET", page("roles", &name)), &[200]).await?;
     let mut out = format!("Role: {}\n", text(&role, "role"));
     for (title, kind) in [("KV Read", "read"), ("KV Write", "write")] {
         out += &format!("{title}:\n");
@@ -171,14 +171,14 @@ async fn role_change(context: Context, kind: &str, unchanged: &str) -> Result<()
         return Err(Exit::usage("Please specify exactly one of --read, --write or --readwrite"));
     }
     let (client, name) = role(&context).await?;
-    let before = ask(&context, &client, Asked::new("GET", page("roles", &name)), &[200]).await?;
+    let before = ask(&context, &client, HttpRequest::new("GET", page("roles", &name)), &[200]).await?;
     let list = |is_meant: bool| if is_meant { vec![path.clone()] } else { Vec::new() };
     let body = json!({
         "role": name,
         "permissions": {"kv": {"read": null, "write": null}},
         kind: {"kv": {"read": list(read || both), "write": list(write || both)}},
     });
-    let after = ask(&context, &client, Asked::new("PUT", page("roles", &name)).json(&body), &[200]).await?;
+    let after = ask(&context, &client, HttpRequest::new("PUT", page("roles", &name)).json(&body), &[200]).await?;
     let told = if before == after { unchanged } else { "" };
     print(&format!("{told}Role {name} updated\n"))
 }
@@ -196,7 +196,7 @@ async fn auth(context: Context, method: &'static str, told: &str) -> Result<(), 
         return Err(Exit::usage("No arguments accepted"));
     }
     let client = client(&context).await?;
-    ask(&context, &client, Asked::new(method, "/v2/auth/enable"), &[200, 201]).await?;
+    ask(&context, &client, HttpRequest::new(method, "/v2/auth/enable"), &[200, 201]).await?;
     print(told)
 }
 

@@ -4,7 +4,7 @@
 //! between the listing and the first event is missed; without, the target has what the source had at one index.
 
 use super::context::{Context, name_and_password};
-use super::http::{Answer, Asked, Client};
+use super::http::{Client, HttpRequest, HttpResponse};
 use super::keys::{Change, change, request, with_form};
 use super::show::{self, is_dir, print, text};
 use super::watch::{Events, listen};
@@ -40,7 +40,7 @@ fn word_of(node: &Value, name: &str) -> String {
 }
 
 /// A node as a request; a directory that is there gets its time to live.
-fn write(node: &Value, is_there: bool) -> Asked {
+fn write(node: &Value, is_there: bool) -> HttpRequest {
     let value = (!is_dir(node)).then(|| word_of(node, "value"));
     let prev_exist = (is_dir(node) && is_there).then_some("true");
     let ttl_s = node["ttl"].as_i64().map_or(0, |ttl_s| ttl_s.max(1));
@@ -48,7 +48,7 @@ fn write(node: &Value, is_there: bool) -> Asked {
 }
 
 /// Another time to live for what is there, of which no watcher hears.
-fn renew(node: &Value, ttl_s: i64) -> Asked {
+fn renew(node: &Value, ttl_s: i64) -> HttpRequest {
     let ttl_s = ttl_s.max(1).to_string();
     let mut form = vec![("refresh", "true"), ("prevExist", "true"), ("ttl", &ttl_s)];
     if is_dir(node) {
@@ -58,7 +58,7 @@ fn renew(node: &Value, ttl_s: i64) -> Asked {
 }
 
 /// An answer's failure, unless its code is among those that do not matter.
-fn judged(answer: &Answer, harmless: &[u64]) -> Result<bool, Exit> {
+fn checked(answer: &HttpResponse, harmless: &[u64]) -> Result<bool, Exit> {
     let code = serde_json::from_slice::<Value>(&answer.body).ok().and_then(|document| document["errorCode"].as_u64());
     if code.is_some_and(|code| harmless.contains(&code)) {
         return Ok(false);
@@ -89,13 +89,13 @@ struct Copying<'a> {
 }
 
 impl Copying<'_> {
-    async fn ask(&self, client: &Client, asked: &Asked) -> Result<Answer, Exit> {
+    async fn ask(&self, client: &Client, asked: &HttpRequest) -> Result<HttpResponse, Exit> {
         Ok(client.ask(asked, self.context.deadline()).await?)
     }
 
     /// Makes a change at the target; `false` if it is refused with one of the codes that do not matter.
-    async fn apply(&self, asked: &Asked, harmless: &[u64]) -> Result<bool, Exit> {
-        judged(&self.ask(&self.target, asked).await?, harmless)
+    async fn apply(&self, asked: &HttpRequest, harmless: &[u64]) -> Result<bool, Exit> {
+        checked(&self.ask(&self.target, asked).await?, harmless)
     }
 
     /// Deletes a key of the target with everything below it; `false` if there is none.
@@ -104,9 +104,9 @@ impl Copying<'_> {
     }
 
     /// The document that answers a question about a key; null if there is no such key.
-    async fn read(&self, client: &Client, asked: &Asked) -> Result<Value, Exit> {
+    async fn read(&self, client: &Client, asked: &HttpRequest) -> Result<Value, Exit> {
         let answer = self.ask(client, asked).await?;
-        let reply = if judged(&answer, &[KEY_NOT_FOUND])? { show::read(&answer)? } else { None };
+        let reply = if checked(&answer, &[KEY_NOT_FOUND])? { show::read(&answer)? } else { None };
         Ok(reply.map(|reply| reply.document).unwrap_or_default())
     }
 
@@ -120,7 +120,7 @@ impl Copying<'_> {
         }
         let found = self.ask(&self.source, &request("GET", &key, &[("quorum", "true")])).await?;
         self.remove(&node).await?;
-        judged(&found, &[KEY_NOT_FOUND, NOT_ALLOWED])
+        checked(&found, &[KEY_NOT_FOUND, NOT_ALLOWED])
     }
 
     /// Writes a node in the place of whatever is there.
@@ -210,9 +210,9 @@ impl Copying<'_> {
 }
 
 /// The question for everything below a directory.
-fn listed(prefix: &str) -> Asked {
+fn listed(prefix: &str) -> HttpRequest {
     let asked = request("GET", prefix, &[("recursive", "true"), ("quorum", "true"), ("sorted", "true")]);
-    Asked { is_wait: true, ..asked }
+    HttpRequest { is_wait: true, ..asked }
 }
 
 pub(super) async fn copy(context: Context) -> Result<(), Exit> {

@@ -1,7 +1,7 @@
 //! `cluster-health`.
 
 use super::context::Context;
-use super::http::{Asked, Client};
+use super::http::{Client, HttpRequest};
 use super::listing::{listed, urls};
 use super::show::{print, text};
 use super::watch::listen;
@@ -15,7 +15,7 @@ const HEALTH_PAUSE: Duration = Duration::from_secs(10);
 /// What a member's page says, or why it says nothing.
 async fn is_healthy(client: &Client, url: &str, deadline: Option<tokio::time::Instant>) -> Result<bool, String> {
     let client = Client { endpoints: vec![url.to_owned()], credentials: None, ..client.clone() };
-    let asked = Asked::new("GET", "/health");
+    let asked = HttpRequest::new("GET", "/health");
     match client.ask_raw(&asked, deadline).await {
         Err(reason) => Err(format!("Get \"{url}/health\": {reason}")),
         Ok(answer) => match serde_json::from_slice::<Value>(&answer.body) {

@@ -87,7 +87,7 @@ impl Fault {
 
 /// What is asked for.
 #[derive(Clone, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct HttpRequest {
     pub(crate) method: &'static str,
     /// With its query.
     pub(crate) path: String,
@@ -99,7 +99,7 @@ pub(crate) struct Asked {
     pub(crate) is_one_shot: bool,
 }
 
-impl Asked {
+impl HttpRequest {
     pub(crate) fn new(method: &'static str, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), body: None, is_wait: false, is_one_shot: false }
     }
@@ -112,14 +112,14 @@ impl Asked {
 
 /// An answer.
 #[derive(Clone, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: u16,
     /// `X-Etcd-Index`.
     pub(crate) index: u64,
     pub(crate) body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The body's document.
     ///
     /// # Errors
@@ -177,7 +177,7 @@ impl Client {
     ///
     /// # Errors
     /// No endpoint answered in time.
-    pub(crate) async fn ask(&self, asked: &Asked, deadline: Option<Instant>) -> Result<Answer, Fault> {
+    pub(crate) async fn ask(&self, asked: &HttpRequest, deadline: Option<Instant>) -> Result<HttpResponse, Fault> {
         let mut misses = Vec::new();
         for endpoint in &self.endpoints {
             if self.debug {
@@ -218,7 +218,7 @@ impl Client {
     ///
     /// # Errors
     /// Why it did not answer in time.
-    pub(crate) async fn ask_raw(&self, asked: &Asked, deadline: Option<Instant>) -> Result<Answer, String> {
+    pub(crate) async fn ask_raw(&self, asked: &HttpRequest, deadline: Option<Instant>) -> Result<HttpResponse, String> {
         let Some(endpoint) = self.endpoints.first() else { return Err(Fault::NoEndpoints.to_string()) };
         let asking = self.follow(endpoint, asked);
         let answered = match deadline {
@@ -228,7 +228,7 @@ impl Client {
         answered.map_err(|miss| miss.text)
     }
 
-    async fn follow(&self, endpoint: &str, asked: &Asked) -> Result<Answer, Miss> {
+    async fn follow(&self, endpoint: &str, asked: &HttpRequest) -> Result<HttpResponse, Miss> {
         let mut path = format!("{}{}", own_path(endpoint), asked.path);
         for _ in 0..=REDIRECTS_MAX {
             match self.once(endpoint, asked, &path).await? {
@@ -240,7 +240,12 @@ impl Client {
     }
 
     /// The answer, or where on the same server it is.
-    async fn once(&self, endpoint: &str, asked: &Asked, path: &str) -> Result<Result<Answer, String>, Miss> {
+    async fn once(
+        &self,
+        endpoint: &str,
+        asked: &HttpRequest,
+        path: &str,
+    ) -> Result<Result<HttpResponse, String>, Miss> {
         let other = |text: String| Miss { text, is_connection: false };
         if !endpoint.contains("://") {
             let scheme = endpoint.split(':').next().unwrap_or_default();
@@ -288,7 +293,7 @@ impl Client {
         let index = reply.headers().get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
         let body = Limited::new(reply.into_body(), ANSWER_BYTES_MAX).collect().await;
         let body = body.map_err(|error| other(error.to_string()))?.to_bytes();
-        Ok(Ok(Answer { status, index: index.unwrap_or(0), body }))
+        Ok(Ok(HttpResponse { status, index: index.unwrap_or(0), body }))
     }
 }
 

@@ -1,8 +1,8 @@
 //! The commands for keys and directories.
 
 use super::context::Context;
-use super::http::Asked;
-use super::show::{self, Reply, is_dir, text};
+use super::http::HttpRequest;
+use super::show::{self, KeyResponse, is_dir, text};
 use super::{Exit, SERVER, USAGE};
 use quorate_go_compat::percent::escaped;
 use quorate_go_compat::word;
@@ -32,14 +32,14 @@ fn encoded(fields: &[(&str, &str)]) -> String {
 }
 
 /// A request about a key, with the fields of its query.
-pub(super) fn request(method: &'static str, key: &str, query: &[(&str, &str)]) -> Asked {
+pub(super) fn request(method: &'static str, key: &str, query: &[(&str, &str)]) -> HttpRequest {
     let path = path(key);
-    Asked::new(method, if query.is_empty() { path } else { format!("{path}?{}", encoded(query)) })
+    HttpRequest::new(method, if query.is_empty() { path } else { format!("{path}?{}", encoded(query)) })
 }
 
 /// The same request with a form as its body.
-pub(super) fn with_form(asked: Asked, form: &[(&str, &str)]) -> Asked {
-    Asked { body: Some((FORM, encoded(form))), ..asked }
+pub(super) fn with_form(asked: HttpRequest, form: &[(&str, &str)]) -> HttpRequest {
+    HttpRequest { body: Some((FORM, encoded(form))), ..asked }
 }
 
 pub(super) fn key_of(context: &Context) -> Result<String, Exit> {
@@ -58,7 +58,7 @@ fn value_of(context: &Context) -> Result<String, Exit> {
     }
 }
 
-async fn ask(context: &Context, asked: impl FnOnce() -> Result<Asked, Exit>) -> Result<Reply, Exit> {
+async fn ask(context: &Context, asked: impl FnOnce() -> Result<HttpRequest, Exit>) -> Result<KeyResponse, Exit> {
     let client = context.client().await?;
     let asked = asked()?;
     let answer = client.ask(&asked, context.deadline()).await?;
@@ -79,7 +79,7 @@ pub(super) struct Change {
 }
 
 /// The request that makes a change.
-pub(super) fn change(key: &str, change: &Change) -> Asked {
+pub(super) fn change(key: &str, change: &Change) -> HttpRequest {
     let (prev_index, ttl_s) = (change.prev_index.cast_unsigned().to_string(), change.ttl_s.to_string());
     let (mut query, mut form) = (Vec::new(), Vec::new());
     match &change.value {
@@ -99,7 +99,7 @@ pub(super) fn change(key: &str, change: &Change) -> Asked {
         form.push(("ttl", &ttl_s));
     }
     let asked = with_form(request(change.method.unwrap_or("PUT"), key, &query), &form);
-    Asked { is_one_shot: change.prev_exist == Some("false"), ..asked }
+    HttpRequest { is_one_shot: change.prev_exist == Some("false"), ..asked }
 }
 
 /// Writes the command's value and time to live, in the way that `how` says, and shows the key.
@@ -146,7 +146,8 @@ pub(super) async fn updatedir(context: Context) -> Result<(), Exit> {
 }
 
 async fn removed(context: &Context, query: &[(&str, &str)]) -> Result<(), Exit> {
-    let reply = ask(context, || Ok(Asked { is_one_shot: true, ..request("DELETE", &key_of(context)?, query) })).await?;
+    let reply =
+        ask(context, || Ok(HttpRequest { is_one_shot: true, ..request("DELETE", &key_of(context)?, query) })).await?;
     if is_dir(&reply.document["node"]) && context.output() == "simple" {
         return Ok(());
     }
@@ -174,7 +175,7 @@ pub(super) async fn rmdir(context: Context) -> Result<(), Exit> {
     removed(&context, &[("dir", "true")]).await
 }
 
-fn read(context: &Context, key: &str) -> Asked {
+fn read(context: &Context, key: &str) -> HttpRequest {
     let said = |flag| if context.given.is_set(flag) { "true" } else { "false" };
     request("GET", key, &[("quorum", said("quorum")), ("recursive", said("recursive")), ("sorted", said("sort"))])
 }

@@ -1,6 +1,6 @@
 //! Reads the list of members, which the client needs for its endpoints and some commands show.
 
-use super::http::{Answer, Asked, Client, Fault};
+use super::http::{Client, Fault, HttpRequest, HttpResponse};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// # Errors
 /// No answer, or another than a list.
 pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, Fault> {
-    let answer = client.ask(&Asked::new("GET", "/v2/members"), deadline).await?;
+    let answer = client.ask(&HttpRequest::new("GET", "/v2/members"), deadline).await?;
     Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
 }
 
@@ -23,7 +23,7 @@ pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
 ///
 /// # Errors
 /// Another status.
-pub(super) fn expect_json(answer: &Answer, statuses: &[u16]) -> Result<Value, Fault> {
+pub(super) fn expect_json(answer: &HttpResponse, statuses: &[u16]) -> Result<Value, Fault> {
     if !statuses.contains(&answer.status) {
         return Err(Fault::Refusal(format!("unexpected status code {}", answer.status)));
     }

@@ -2,7 +2,7 @@
 
 use super::Exit;
 use super::context::Context;
-use super::http::Asked;
+use super::http::HttpRequest;
 use super::listing::{expect_json, listed, urls};
 use super::show::{print, text};
 use quorate_go_compat::urls::parse;
@@ -14,7 +14,7 @@ pub(super) async fn list(context: Context) -> Result<(), Exit> {
     }
     let (client, deadline) = (context.client().await?, context.deadline());
     let members = listed(&client, deadline).await.map_err(Exit::usage)?;
-    let answer = client.ask(&Asked::new("GET", "/v2/members/leader"), deadline).await;
+    let answer = client.ask(&HttpRequest::new("GET", "/v2/members/leader"), deadline).await;
     let leader = answer.and_then(|answer| expect_json(&answer, &[200]));
     let leader = leader.map_err(|fault| Exit::usage(format!("Failed to get leader:  {fault}")))?;
     let mut out = String::new();
@@ -36,7 +36,7 @@ fn check_url(url: &str) -> Result<(), Exit> {
 }
 
 /// The document of an answer, or what it says instead.
-fn judged(answer: &super::http::Answer, good: u16, told_by: &[u16]) -> Result<Value, Exit> {
+fn checked(answer: &super::http::HttpResponse, good: u16, told_by: &[u16]) -> Result<Value, Exit> {
     if answer.status == good {
         return Ok(serde_json::from_slice(&answer.body).unwrap_or_default());
     }
@@ -50,9 +50,9 @@ pub(super) async fn add(context: Context) -> Result<(), Exit> {
     };
     let (client, deadline) = (context.client().await?, context.deadline());
     check_url(url)?;
-    let asked = Asked::new("POST", "/v2/members").json(&json!({"peerURLs": [url.trim()]}));
+    let asked = HttpRequest::new("POST", "/v2/members").json(&json!({"peerURLs": [url.trim()]}));
     let answer = client.ask(&asked, deadline).await.map_err(Exit::usage)?;
-    let added = judged(&answer, 201, &[409])?;
+    let added = checked(&answer, 201, &[409])?;
     let id = text(&added, "id");
     print(&format!("Added member named {name} with ID {id} to cluster\n"))?;
     let members = listed(&client, deadline).await.map_err(Exit::usage)?;
@@ -88,7 +88,7 @@ pub(super) async fn remove(context: Context) -> Result<(), Exit> {
         code: super::USAGE,
         text: format!("Received an error trying to remove member {id}: {reason}"),
     };
-    let answer = client.ask(&Asked::new("DELETE", format!("/v2/members/{id}")), deadline).await;
+    let answer = client.ask(&HttpRequest::new("DELETE", format!("/v2/members/{id}")), deadline).await;
     let answer = answer.map_err(|fault| refused(fault.to_string()))?;
     if !matches!(answer.status, 204 | 410) {
         return Err(refused(format!("unexpected status code {}", answer.status)));
@@ -106,8 +106,8 @@ pub(super) async fn update(context: Context) -> Result<(), Exit> {
     let mut urls: Vec<&str> = list.split(',').map(str::trim).collect();
     urls.iter().try_for_each(|url| check_url(url))?;
     urls.sort_unstable();
-    let asked = Asked::new("PUT", format!("/v2/members/{id}")).json(&json!({"peerURLs": urls}));
+    let asked = HttpRequest::new("PUT", format!("/v2/members/{id}")).json(&json!({"peerURLs": urls}));
     let answer = client.ask(&asked, deadline).await.map_err(Exit::usage)?;
-    judged(&answer, 204, &[404, 409])?;
+    checked(&answer, 204, &[404, 409])?;
     print(&format!("Updated member with ID {id} in cluster\n"))
 }

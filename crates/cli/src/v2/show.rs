@@ -1,6 +1,6 @@
 //! Answers about keys, as etcdctl shows them.
 
-use super::http::Answer;
+use super::http::HttpResponse;
 use super::{Exit, SERVER};
 use crate::ctl::print::json::{list, object, with};
 use crate::ctl::print::write_out;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 
 /// A key's answer: the document, and the index of its head.
-pub(super) struct Reply {
+pub(super) struct KeyResponse {
     pub(super) document: Value,
     pub(super) index: u64,
 }
@@ -18,7 +18,7 @@ pub(super) struct Reply {
 ///
 /// # Errors
 /// The server's refusal.
-pub(super) fn read(answer: &Answer) -> Result<Option<Reply>, Exit> {
+pub(super) fn read(answer: &HttpResponse) -> Result<Option<KeyResponse>, Exit> {
     let refused = |text: &str| Err(Exit::plain(SERVER, text));
     let succeeded = matches!(answer.status, 200 | 201);
     if succeeded && answer.body.is_empty() {
@@ -28,7 +28,7 @@ pub(super) fn read(answer: &Answer) -> Result<Option<Reply>, Exit> {
         return refused("client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint");
     };
     if succeeded {
-        return Ok(Some(Reply { document, index: answer.index }));
+        return Ok(Some(KeyResponse { document, index: answer.index }));
     }
     let text = |name: &str| text(&document, name);
     let number = |name: &str| document[name].as_u64().unwrap_or(0);
@@ -78,7 +78,7 @@ pub(super) fn print(text: &str) -> Result<(), Exit> {
 ///
 /// # Errors
 /// As [`print`].
-pub(super) fn key(reply: &Reply, form: &str) -> Result<(), Exit> {
+pub(super) fn key(reply: &KeyResponse, form: &str) -> Result<(), Exit> {
     let (document, empty) = (&reply.document, Value::Object(Map::new()));
     let action = text(document, "action");
     let (node, prev) = (&document["node"], document.get("prevNode").unwrap_or(&empty));
@@ -117,8 +117,8 @@ pub(super) fn key(reply: &Reply, form: &str) -> Result<(), Exit> {
 mod tests {
     use super::*;
 
-    fn answer(status: u16, body: &str) -> Answer {
-        Answer { status, index: 7, body: body.to_owned().into() }
+    fn answer(status: u16, body: &str) -> HttpResponse {
+        HttpResponse { status, index: 7, body: body.to_owned().into() }
     }
 
     #[test]

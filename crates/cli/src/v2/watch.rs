@@ -2,9 +2,9 @@
 
 use super::Exit;
 use super::context::Context;
-use super::http::Asked;
+use super::http::HttpRequest;
 use super::keys::{key_of, request};
-use super::show::{self, Reply, is_dir, text};
+use super::show::{self, KeyResponse, is_dir, text};
 use crate::ctl::interrupt::Interrupt;
 use quorate_go_compat::word;
 use std::pin::pin;
@@ -32,12 +32,12 @@ impl Events {
         Self { client, key: key.to_owned(), recursive: true, next: index + 1 }
     }
 
-    pub(super) async fn next(&mut self) -> Result<Reply, Exit> {
+    pub(super) async fn next(&mut self) -> Result<KeyResponse, Exit> {
         loop {
             let (recursive, index) = (self.recursive.to_string(), self.next.to_string());
             let asked =
                 request("GET", &self.key, &[("recursive", &recursive), ("wait", "true"), ("waitIndex", &index)]);
-            let answer = self.client.ask(&Asked { is_wait: true, ..asked }, None).await?;
+            let answer = self.client.ask(&HttpRequest { is_wait: true, ..asked }, None).await?;
             // A server that stops ends its watches without a word.
             if let Some(reply) = show::read(&answer)? {
                 self.next = reply.document["node"]["modifiedIndex"].as_u64().unwrap_or(0) + 1;

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 /// A word of hexadecimal digits, among them decimal ones, with at least this many is an ID: leading zeros are left out.
 const ID_HEX_DIGITS_MIN: usize = 12;
 /// How long a server may take to answer, and a command to print what it is waited for.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Between two questions to a server that is not ready.
 const PAUSE: Duration = Duration::from_millis(50);
 /// What a line for the standard input begins with.
@@ -231,7 +231,7 @@ impl<'script> Case<'script> {
         let (done, ended) = mpsc::channel::<()>();
         let process_id = process.id();
         let guard = std::thread::spawn(move || {
-            if ended.recv_timeout(PATIENCE) == Err(mpsc::RecvTimeoutError::Timeout) {
+            if ended.recv_timeout(TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
                 signal(process_id, "KILL");
             }
         });
@@ -323,7 +323,7 @@ fn unescape(word: &str) -> Vec<u8> {
 
 /// What the tool prints once the server answers it, and answers that.
 fn answer(tool: &Program, endpoint: &str, words: &[&str], is_wanted: fn(&str) -> bool) -> Result<String, String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut command = tool.command();
         command.args(words).env("ETCDCTL_ENDPOINTS", endpoint).stdin(Stdio::null());

@@ -1,6 +1,6 @@
 //! The peer port: a little HTTP for tools, and connections that other members upgrade for frames.
 
-use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
+use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::frame::{FrameError, FrameReader};
 use super::lane::Receiving;
 use super::link::{Incoming, Link};
@@ -91,12 +91,12 @@ pub(super) enum Origin {
     Reverse { peer: u64 },
 }
 
-pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Origin) -> Answer {
+pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Origin) -> PeerResponse {
     presented(answer_to(request, transport, origin), transport)
 }
 
 /// With the headers that say who answers.
-fn presented(answer: Answer, transport: &Transport) -> Answer {
+fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
     let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
@@ -104,7 +104,7 @@ fn presented(answer: Answer, transport: &Transport) -> Answer {
     with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
-fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> Answer {
+fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> PeerResponse {
     let reader = &transport.config().reader;
     match (request.method(), request.uri().path()) {
         (&Method::GET | &Method::HEAD, "/members") => {
@@ -144,11 +144,11 @@ enum Purpose {
     Reverse,
 }
 
-fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, purpose: Purpose) -> Answer {
+fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, purpose: Purpose) -> PeerResponse {
     let config = transport.config();
     let from = match check(request.headers(), transport, origin) {
         Ok(from) => from,
-        Err(reason) if transport.tells_refusal() => {
+        Err(reason) if transport.should_log_refusal() => {
             // In etcd's words, which people look for.
             let message = match reason {
                 REMOVED => "rejected stream from remote peer because it was removed",
@@ -216,7 +216,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     compared.headers().iter().fold(answer, |answer, header| with_header(answer, *header, RUNS_DIGEST))
 }
 
-fn refused(reason: &str) -> Answer {
+fn refused(reason: &str) -> PeerResponse {
     let status = match reason {
         REMOVED => StatusCode::GONE,
         DOUBLED => StatusCode::CONFLICT,
@@ -265,7 +265,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
     }
-    if !transport.takes_seed(id(SEED_HEADER).unwrap_or(0)) {
+    if !transport.accepts_seed(id(SEED_HEADER).unwrap_or(0)) {
         return Err(OTHER_SEED);
     }
     if release_of(headers).level < transport.config().reader.feature_level() {

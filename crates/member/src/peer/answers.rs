@@ -6,24 +6,24 @@ use http::{Response, StatusCode};
 use http_body_util::Full;
 use quorate_store::reader::StoreReader;
 
-pub(super) type Answer = Response<Full<Bytes>>;
+pub(super) type PeerResponse = Response<Full<Bytes>>;
 
-pub(super) fn text(status: StatusCode, body: impl Into<Bytes>) -> Answer {
+pub(super) fn text(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     response
 }
 
-pub(super) fn method_not_allowed() -> Answer {
+pub(super) fn method_not_allowed() -> PeerResponse {
     text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")
 }
 
-pub(super) fn json(body: String) -> Answer {
+pub(super) fn json(body: String) -> PeerResponse {
     with_header(text(StatusCode::OK, body), CONTENT_TYPE, "application/json")
 }
 
 /// Sets a header. `value` is made here, of visible ASCII characters.
-pub(super) fn with_header(mut answer: Answer, name: impl IntoHeaderName, value: &str) -> Answer {
+pub(super) fn with_header(mut answer: PeerResponse, name: impl IntoHeaderName, value: &str) -> PeerResponse {
     answer.headers_mut().insert(name, HeaderValue::from_str(value).expect("visible ASCII"));
     answer
 }

@@ -21,7 +21,7 @@ pub(super) fn ahead_microseconds(shown: i64, now: i64, took: Duration) -> i64 {
 
 /// What there is to say about a peer's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Word {
+pub(super) enum DriftChange {
     /// It differs by so much.
     Differs(Duration),
     /// It shows the same time again.
@@ -58,16 +58,16 @@ impl Reading {
 
 impl ClockWatch {
     /// It was measured: what is to be said now, if anything.
-    pub(super) fn measured(&mut self, ahead_microseconds: i64, took: Duration, now: Instant) -> Option<Word> {
+    pub(super) fn measured(&mut self, ahead_microseconds: i64, took: Duration, now: Instant) -> Option<DriftChange> {
         let difference = Duration::from_micros(ahead_microseconds.unsigned_abs());
         if difference <= DIFFERENCE_MAX + took / 2 {
-            return self.told.take().map(|_| Word::Agrees);
+            return self.told.take().map(|_| DriftChange::Agrees);
         }
         if self.told.is_some_and(|told| now.saturating_duration_since(told) < REPEAT_INTERVAL) {
             return None;
         }
         self.told = Some(now);
-        Some(Word::Differs(difference))
+        Some(DriftChange::Differs(difference))
     }
 }
 
@@ -90,10 +90,10 @@ mod tests {
         let mut at =
             |seconds, ahead_ms: i64| watch.measured(ahead_ms * 1_000, way, start + Duration::from_secs(seconds));
         assert_eq!(at(0, 900), None);
-        assert_eq!(at(3, -2_000), Some(Word::Differs(Duration::from_secs(2))), "behind is as bad as ahead");
+        assert_eq!(at(3, -2_000), Some(DriftChange::Differs(Duration::from_secs(2))), "behind is as bad as ahead");
         assert_eq!(at(6, -2_000), None);
-        assert_eq!(at(603, 5_000), Some(Word::Differs(Duration::from_secs(5))));
-        assert_eq!(at(606, 0), Some(Word::Agrees));
+        assert_eq!(at(603, 5_000), Some(DriftChange::Differs(Duration::from_secs(5))));
+        assert_eq!(at(606, 0), Some(DriftChange::Agrees));
         assert_eq!(at(609, 0), None);
         assert_eq!(watch.measured(2_000_000, Duration::from_secs(3), start), None, "it may be the way alone");
     }

@@ -153,7 +153,7 @@ async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Resul
         return Ok(Stream::Plain(socket));
     }
     let connecting = timeout(ANSWER_TIMEOUT, dialer.connect(socket, host_name(address)));
-    connecting.await.map_err(|_| timed_out())?.map_err(judged)
+    connecting.await.map_err(|_| timed_out())?.map_err(classify)
 }
 
 async fn connect_to(address: &Address) -> io::Result<Socket> {
@@ -239,7 +239,7 @@ pub(super) async fn upgrade(
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "an answer without end").into());
             }
             let mut piece = [0; 512];
-            match stream.read(&mut piece).await.map_err(judged)? {
+            match stream.read(&mut piece).await.map_err(classify)? {
                 0 if is_encrypted && head.is_empty() => return Err(DialError::Handshake(ENDED.to_owned())),
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 count => head.extend_from_slice(&piece[..count]),
@@ -267,7 +267,7 @@ fn timed_out() -> DialError {
 }
 
 /// Tells what TLS found wrong from what is wrong with the connection.
-fn judged(error: io::Error) -> DialError {
+fn classify(error: io::Error) -> DialError {
     match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::Other => DialError::Handshake(handshake_text(&error)),
         _ => error.into(),

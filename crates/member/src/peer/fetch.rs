@@ -10,7 +10,6 @@ use quorate_go_compat::urls::Address;
 use quorate_net::tls::{Stream, TlsDialer};
 use std::time::Duration;
 use thiserror::Error;
-use tokio::time::timeout;
 
 /// Bytes of an answer at the most.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -46,10 +45,10 @@ pub async fn fetch(
     address: &Address,
     path: &str,
     dialer: &TlsDialer,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Fetched, FetchError> {
     let request = Request::get(path).body(Full::default()).expect("a path of this program");
-    ask(address, request, dialer, patience).await
+    ask(address, request, dialer, timeout).await
 }
 
 /// Sends a request whose URI is a path to a server.
@@ -57,9 +56,9 @@ pub async fn ask(
     address: &Address,
     mut request: Request<Full<Bytes>>,
     dialer: &TlsDialer,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Fetched, FetchError> {
-    timeout(patience, async {
+    tokio::time::timeout(timeout, async {
         let (stream, _) = open(std::slice::from_ref(address), dialer).await?;
         if let Ok(host) = HeaderValue::try_from(format!("{}:{}", address.host, address.port)) {
             request.headers_mut().insert(http::header::HOST, host);
@@ -70,10 +69,10 @@ pub async fn ask(
 }
 
 /// GETs a path of a member over a connection that it opened for this one, as soon as there is one.
-pub(super) async fn fetch_reversed(link: &Link, path: &str, patience: Duration) -> Result<Fetched, FetchError> {
+pub(super) async fn fetch_reversed(link: &Link, path: &str, timeout: Duration) -> Result<Fetched, FetchError> {
     let request = Request::get(path).header(http::header::HOST, "localhost").body(Full::default());
     let request = request.expect("a path of this program");
-    timeout(patience, async { exchange(link.offers().take().await, request).await }).await?
+    tokio::time::timeout(timeout, async { exchange(link.offers().take().await, request).await }).await?
 }
 
 async fn exchange(stream: Stream, request: Request<Full<Bytes>>) -> Result<Fetched, FetchError> {

@@ -260,7 +260,8 @@ mod tests {
                 let lane = lane.clone();
                 move || {
                     for number in 0..FRAMES {
-                        let queued = Queued { framed: number.to_be_bytes().to_vec().into(), kind: QueuedKind::Answer };
+                        let queued =
+                            Queued { framed: number.to_be_bytes().to_vec().into(), kind: QueuedKind::PeerResponse };
                         assert!(lane.state.lock().queue.push(queued, usize::MAX, usize::MAX).is_ok());
                         lane.flush();
                     }

@@ -8,11 +8,11 @@
 //! Forwarded commands that were never written are returned to the node as rejected, so that it can send them elsewhere
 //! at once. Commands that a broken connection may have delivered are never returned.
 
-use super::clock::{self, ClockWatch, Reading, Word};
+use super::clock::{self, ClockWatch, DriftChange, Reading};
 use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded, connect, dial, upgrade};
 use super::lane::{Lane, Receipts};
-use super::offers::{DIRECT_PATIENCE, Offers};
+use super::offers::{DIRECT_TIMEOUT, Offers};
 use super::queue::{Queued, QueuedKind};
 use super::release::{Release, TOO_OLD};
 use super::reminder::Reminder;
@@ -88,7 +88,7 @@ pub enum Incoming {
 
 /// Which connections between this member and the peer are open.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Ways {
+pub(super) struct Connections {
     /// Whether the main connection on which this member sends is open.
     is_connected: bool,
     incoming: Incoming,
@@ -98,7 +98,7 @@ pub(super) struct Ways {
     number: u64,
 }
 
-impl Ways {
+impl Connections {
     /// Returns whether the peer is reachable but has no direct connection to this member.
     pub(super) fn needs_reverse(&self) -> bool {
         self.is_connected && self.incoming != Incoming::Direct
@@ -116,7 +116,7 @@ pub struct Link {
     cluster_clock: Arc<ClusterClock>,
     /// Wakes the link's task to check at once whether the peer accepts connections.
     recheck: Notify,
-    ways: watch::Sender<Ways>,
+    ways: watch::Sender<Connections>,
     /// Idle reverse connections that the peer opened for this member to use.
     offers: Offers,
     /// The origin of the timestamps in probes.
@@ -158,7 +158,7 @@ impl Link {
     }
 
     /// Subscribes to the state of the connections to and from the peer.
-    pub(super) fn ways(&self) -> watch::Receiver<Ways> {
+    pub(super) fn ways(&self) -> watch::Receiver<Connections> {
         self.ways.subscribe()
     }
 
@@ -251,13 +251,15 @@ impl Link {
         let peer = format!("{:x}", self.peer);
         match self.clock.lock().measured(ahead, took, Instant::now()) {
             // This is etcd's message, which alert rules match.
-            Some(Word::Differs(difference)) => tracing::warn!(
+            Some(DriftChange::Differs(difference)) => tracing::warn!(
                 "remote-peer-id" = peer,
                 "clock-drift" = duration_text(difference),
                 rtt = duration_text(took),
                 "prober found high clock drift"
             ),
-            Some(Word::Agrees) => tracing::info!("remote-peer-id" = peer, "the peer's clock shows the same time again"),
+            Some(DriftChange::Agrees) => {
+                tracing::info!("remote-peer-id" = peer, "the peer's clock shows the same time again")
+            }
             None => {}
         }
     }
@@ -360,7 +362,7 @@ impl Link {
     /// only when both of its connections have closed. Otherwise a last heartbeat on the remaining connection would make
     /// the node follow it again.
     fn is_heard(&self) -> bool {
-        let Ways { incoming, controls, .. } = *self.ways.borrow();
+        let Connections { incoming, controls, .. } = *self.ways.borrow();
         (incoming != Incoming::Nowhere || controls > 0) && self.was_heard_lately()
     }
 
@@ -462,7 +464,7 @@ impl Link {
         // If the network drops packets, the direct attempt hangs for a long time. So after a short delay, accept a
         // reverse connection as well.
         let fallback = async {
-            sleep(DIRECT_PATIENCE).await;
+            sleep(DIRECT_TIMEOUT).await;
             self.offers.take().await
         };
         let (error, stream) = tokio::select! {
@@ -498,7 +500,7 @@ impl Link {
         tokio::select! {
             stream = self.offers.take() => Some(stream),
             _ = ways.wait_for(|ways| ways.incoming == Incoming::Nowhere) => None,
-            () = sleep(DIRECT_PATIENCE) => None,
+            () = sleep(DIRECT_TIMEOUT) => None,
         }
     }
 

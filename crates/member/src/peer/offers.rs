@@ -7,7 +7,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, oneshot};
 
 /// How long a member may take to connect before the other way is tried as well.
-pub(super) const DIRECT_PATIENCE: Duration = Duration::from_millis(500);
+pub(super) const DIRECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Says that whatever follows belongs to the member that takes the connection.
 pub(super) const READY: u8 = 1;
 

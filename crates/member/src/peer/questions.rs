@@ -2,7 +2,7 @@
 //!
 //! The last two are those of etcd's members; here only tools ask them. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
-use super::answers::{Answer, json, members_json, method_not_allowed, text, with_header};
+use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::{ETCD_CLUSTER_HEADER, JOIN_PATH, Transport};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -60,25 +60,30 @@ impl Questions {
         path == HASH_PATH || path == JOIN_PATH || path.starts_with(PROMOTION_FOLDER)
     }
 
-    pub(super) async fn answer(&self, request: Request<Body>, has_certificate: bool, transport: &Transport) -> Answer {
+    pub(super) async fn answer(
+        &self,
+        request: Request<Body>,
+        has_certificate: bool,
+        transport: &Transport,
+    ) -> PeerResponse {
         let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
         let answer = match request.uri().path().strip_prefix(PROMOTION_FOLDER) {
             Some(id) => self.promote(id, &request, transport).await,
-            None if request.uri().path() == JOIN_PATH => self.admit(request, has_certificate, transport).await,
+            None if request.uri().path() == JOIN_PATH => self.answer_join(request, has_certificate, transport).await,
             None => self.hash(request, transport).await,
         };
         answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
     }
 
-    async fn admit(
+    async fn answer_join(
         &self,
         request: Request<Body>,
         has_certificate: bool,
         transport: &Transport,
-    ) -> Result<Answer, (StatusCode, String)> {
+    ) -> Result<PeerResponse, (StatusCode, String)> {
         let admitting = (self.services.admission)(read_question(request).await?, has_certificate);
         // Not on the thread of the node, which this waits for.
         let reply = transport.config().bulk_runtime.spawn(admitting).await;
@@ -90,7 +95,7 @@ impl Questions {
         id: &str,
         request: &Request<Body>,
         transport: &Transport,
-    ) -> Result<Answer, (StatusCode, String)> {
+    ) -> Result<PeerResponse, (StatusCode, String)> {
         let unknown = || (StatusCode::NOT_FOUND, format!("member {} not found in cluster", id.escape_debug()));
         let id = id.parse().map_err(|_| unknown())?;
         let promoting = (self.services.promotion)(id, request.headers().clone());
@@ -102,7 +107,7 @@ impl Questions {
         }
     }
 
-    async fn hash(&self, request: Request<Body>, transport: &Transport) -> Result<Answer, (StatusCode, String)> {
+    async fn hash(&self, request: Request<Body>, transport: &Transport) -> Result<PeerResponse, (StatusCode, String)> {
         let bad = |reason: &str| (StatusCode::BAD_REQUEST, reason.to_owned());
         let own_cluster = format!("{:x}", transport.config().cluster_id);
         let cluster = request.headers().get(ETCD_CLUSTER_HEADER);

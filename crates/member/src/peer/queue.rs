@@ -22,7 +22,7 @@ pub(super) enum QueuedKind {
     /// Forwarded commands, with the rejection that the node gets if they are never sent.
     Forward(ForwardRejected),
     /// A reply or other message that is not dropped to make room, but whose loss does no harm.
-    Answer,
+    PeerResponse,
     /// The rest of a partly written frame. It is first in the queue, and cannot be sent on another connection.
     Remainder,
 }
@@ -45,7 +45,7 @@ impl Queued {
                 ids: forward.commands.iter().map(|command| command.id).collect(),
                 incarnation: forward.incarnation,
             }),
-            _ => QueuedKind::Answer,
+            _ => QueuedKind::PeerResponse,
         };
         Self { framed: frame::frame_message(message), kind }
     }

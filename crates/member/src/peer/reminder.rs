@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 /// Tells of a state that lasts: first after some patience, then at intervals.
 pub(super) struct Reminder {
-    patience: Duration,
+    timeout: Duration,
     interval: Duration,
     next: Option<Instant>,
 }
 
 impl Reminder {
-    pub(super) fn new(patience: Duration, interval: Duration) -> Self {
-        Self { patience, interval, next: None }
+    pub(super) fn new(timeout: Duration, interval: Duration) -> Self {
+        Self { timeout, interval, next: None }
     }
 
     /// The state is there; whether it is time to tell of it.
     pub(super) fn is_due(&mut self, now: Instant) -> bool {
-        let is_due = *self.next.get_or_insert(now + self.patience) <= now;
+        let is_due = *self.next.get_or_insert(now + self.timeout) <= now;
         if is_due {
             self.next = Some(now + self.interval);
         }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tells_after_some_patience_and_then_at_intervals() {
+    fn tells_after_some_timeout_and_then_at_intervals() {
         let began = Instant::now();
         let mut reminder = Reminder::new(Duration::from_secs(5), Duration::from_secs(30));
         let mut told = |seconds| reminder.is_due(began + Duration::from_secs(seconds));

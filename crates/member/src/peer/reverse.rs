@@ -7,8 +7,8 @@
 use super::REVERSE_PATH;
 use super::accept::{self, Origin};
 use super::dial::{DialError, dial};
-use super::link::{Link, Ways};
-use super::offers::{DIRECT_PATIENCE, READY};
+use super::link::{Connections, Link};
+use super::offers::{DIRECT_TIMEOUT, READY};
 use super::transport::Transport;
 use futures::FutureExt;
 use hyper::service::service_fn;
@@ -32,11 +32,11 @@ pub(super) async fn offer(transport: Transport, link: Arc<Link>) {
     let mut pause = RETRY_PAUSE;
     let mut was_used = false;
     loop {
-        if ways.wait_for(Ways::needs_reverse).await.is_err() {
+        if ways.wait_for(Connections::needs_reverse).await.is_err() {
             return;
         }
         // At first it may just be about to connect.
-        if !was_used && timeout(DIRECT_PATIENCE, ways.wait_for(|ways| !ways.needs_reverse())).await.is_ok() {
+        if !was_used && timeout(DIRECT_TIMEOUT, ways.wait_for(|ways| !ways.needs_reverse())).await.is_ok() {
             continue;
         }
         tokio::select! {

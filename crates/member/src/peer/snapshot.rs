@@ -9,7 +9,7 @@ use super::link::Link;
 use super::{RUNS_DIGEST, RUNS_HEADER, SEGMENTS_HEADER, SNAPSHOT_PATH};
 use crate::tasks::{ApplyTask, StoreWork};
 use bytes::Bytes;
-use quorate_net::thread::work_behind;
+use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_node::api::Input;
 use quorate_node::wire;
@@ -118,7 +118,7 @@ pub(super) async fn send(
     let known = if compared == Compared::Nothing { None } else { hear_known(&mut stream, &begun).await? };
     let (pieces, mut read) = mpsc::channel::<Result<(Bytes, u32), DiskError>>(PIECES_AHEAD_MAX);
     // Reading the disk is not for the network thread. Whom nobody hears any more stops by itself.
-    let _reading = work_behind("snapshot-send", move || {
+    let _reading = spawn_low_priority("snapshot-send", move || {
         let mut source = match built.source() {
             Ok(source) => source.without(known),
             Err(error) => {
@@ -241,11 +241,11 @@ async fn receive_whole(
         .map_err(|_| SnapshotError::Protocol("the store is busy"))?;
     let mut sink = sink.await.map_err(|_| SnapshotError::Protocol("the store is stopping"))??;
     if compared != Compared::Nothing {
-        sink = tell_own(stream, sink, offered).await?;
+        sink = list_own(stream, sink, offered).await?;
     }
     let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
     let metrics = config.metrics.clone();
-    let mut writing = work_behind("snapshot-write", move || write_whole(arrived, sink, &metrics))?;
+    let mut writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics))?;
     loop {
         // Those of other versions may be larger.
         let piece = timeout(PIECE_TIMEOUT, frames.next_piece(stream, PIECE_BYTES_MAX)).await??;
@@ -319,10 +319,10 @@ fn write_pieces(
 }
 
 /// Reads what this member has, and tells the sender. `offered`: the sender's whole segments.
-async fn tell_own(stream: &mut Stream, mut sink: SnapshotSink, offered: Bytes) -> Result<SnapshotSink, SnapshotError> {
+async fn list_own(stream: &mut Stream, mut sink: SnapshotSink, offered: Bytes) -> Result<SnapshotSink, SnapshotError> {
     let (pieces, mut read) = mpsc::channel::<Vec<u8>>(PIECES_AHEAD_MAX);
-    let reading = work_behind("snapshot-own", move || {
-        sink.tell_own(&offered, &mut |piece| pieces.blocking_send(piece).is_ok());
+    let reading = spawn_low_priority("snapshot-own", move || {
+        sink.list_own(&offered, &mut |piece| pieces.blocking_send(piece).is_ok());
         sink
     })?;
     while let Some(piece) = read.recv().await {

@@ -117,7 +117,7 @@ impl Transport {
 
     /// Returns whether the refusal of a peer should be logged. A refused peer retries twice a second, so the message is
     /// rate-limited.
-    pub(super) fn tells_refusal(&self) -> bool {
+    pub(super) fn should_log_refusal(&self) -> bool {
         self.inner.refusals.lock().is_due(Instant::now())
     }
 
@@ -132,7 +132,7 @@ impl Transport {
 
     /// Returns whether a peer with this seed may connect. The seed 0 matches any seed: a member that joined empty has
     /// no seed until its first snapshot, and older releases send none.
-    pub(super) fn takes_seed(&self, seed: u64) -> bool {
+    pub(super) fn accepts_seed(&self, seed: u64) -> bool {
         self.inner.has_met_data.fetch_or(seed > EMPTY_SEED, Relaxed);
         // Compare with the store's seed, which may be newer than `Inner::seed`.
         let own = self.config().reader.seed();

@@ -5,7 +5,7 @@
 
 mod start;
 
-use crate::backend::Backend;
+use crate::handle::MemberHandle;
 use crate::mailbox::Mailbox;
 use crate::membership::log_own_removal;
 use crate::peer::Transport;
@@ -30,7 +30,7 @@ const REMOVED_ELECTIONS_MAX: u32 = 3;
 
 /// A member whose threads run.
 pub struct RunningMember {
-    backend: Backend,
+    handle: MemberHandle,
     peers: Transport,
     mailbox: Arc<Mailbox>,
     waiting: Arc<Waiting>,
@@ -54,8 +54,8 @@ impl LogHold {
 
 impl RunningMember {
     /// Returns the handle through which requests read and propose.
-    pub fn handle(&self) -> &Backend {
-        &self.backend
+    pub fn handle(&self) -> &MemberHandle {
+        &self.handle
     }
 
     /// Returns the connections to the other members.
@@ -84,12 +84,12 @@ impl RunningMember {
     /// Writes the time of the last changes into the log, while this member may still lead.
     pub async fn begin_stop(&self) {
         self.version_task.abort();
-        time_marks::note_last(&self.backend).await;
+        time_marks::note_last(&self.handle).await;
     }
 
     /// Transfers the leadership if this member has it, and waits a short time for the successor.
     pub async fn hand_over(&self) {
-        let status = self.backend.status();
+        let status = self.handle.status();
         if status.leader != status.id || status.sole_voter {
             return;
         }
@@ -98,7 +98,7 @@ impl RunningMember {
         let member_id = format!("{:x}", status.id);
         tracing::info!("local-member-id" = member_id, "leadership transfer starting");
 
-        let mut newest = self.backend.subscribe_status();
+        let mut newest = self.handle.subscribe_status();
         let handed_over = newest.wait_for(|status| status.leader != status.id && status.leader != 0);
         tokio::select! {
             _ = handed_over => tracing::info!("local-member-id" = member_id, "leadership transfer finished"),
@@ -132,9 +132,9 @@ impl RunningMember {
     }
 
     fn other_voters(&self) -> Vec<u64> {
-        let own_id = self.backend.identity().member_id;
+        let own_id = self.handle.identity().member_id;
         let is_other_voter = |member: &&Member| member.id != own_id && !member.is_learner;
-        self.backend.reader().members().iter().filter(is_other_voter).map(|member| member.id).collect()
+        self.handle.reader().members().iter().filter(is_other_voter).map(|member| member.id).collect()
     }
 
     /// Returns when this member is connected to no other voter, as happens when all members stop together.

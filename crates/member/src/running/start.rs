@@ -1,10 +1,10 @@
 //! Starts a member: wires the node, disk and apply threads together, and spawns the background tasks.
 
 use super::RunningMember;
-use crate::backend::{Backend, BackendParts, Identity};
 use crate::board::{Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
 use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
+use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::mailbox::Mailbox;
 use crate::peer::{PeerConfig, Transport};
 use crate::tasks::queue::{self, Sender};
@@ -23,7 +23,7 @@ use quorate_net::thread;
 use quorate_net::tls::TlsDialer;
 use quorate_node::Node;
 use quorate_node::api::NodeStatus;
-use quorate_node::apply::Applier;
+use quorate_node::apply::ApplyLoop;
 use quorate_node::wal::{self, Wal};
 use quorate_store::reader::StoreReader;
 use quorate_store::store::Store;
@@ -105,13 +105,13 @@ impl RunningMember {
             thread::spawn("node", move || node_runtime.block_on(node.run())).context("cannot start the node thread")?,
         ];
 
-        let backend = wiring.handle(client_threads.count());
-        wiring.spawn_tasks(&backend, &peers, client_threads);
-        let version_task = tokio::spawn(cluster_version::run(backend.clone(), peers.clone()));
+        let handle = wiring.handle(client_threads.count());
+        wiring.spawn_tasks(&handle, &peers, client_threads);
+        let version_task = tokio::spawn(cluster_version::run(handle.clone(), peers.clone()));
 
         let Wiring { mailbox, waiting, disk, .. } = wiring;
         let election_timeout = Duration::from_millis(config.election_timeout_ms);
-        Ok(Self { backend, peers, mailbox, waiting, disk, threads, version_task, election_timeout })
+        Ok(Self { handle, peers, mailbox, waiting, disk, threads, version_task, election_timeout })
     }
 }
 
@@ -174,7 +174,7 @@ impl Wiring<'_> {
         let checkpoints = Checkpoints::start(self.apply.clone(), self.metrics.clone())
             .context("cannot start the thread for checkpoints")?;
         let apply = ApplyThread {
-            applier: Applier::new(store, self.identity.member_id),
+            apply_loop: ApplyLoop::new(store, self.identity.member_id),
             tasks,
             mailbox: self.mailbox.clone(),
             waiting: self.waiting.clone(),
@@ -195,9 +195,9 @@ impl Wiring<'_> {
         thread::spawn("apply", move || apply.run()).context("cannot start the apply thread")
     }
 
-    fn handle(&self, client_threads: usize) -> Backend {
+    fn handle(&self, client_threads: usize) -> MemberHandle {
         let wal::Identity { cluster_id, member_id } = self.identity;
-        Backend::new(BackendParts {
+        MemberHandle::new(HandleParts {
             reader: self.reader.clone(),
             identity: Identity { cluster_id, member_id, name: self.config.name.clone() },
             limits: self.config.limits,
@@ -213,16 +213,16 @@ impl Wiring<'_> {
         })
     }
 
-    fn spawn_tasks(&self, backend: &Backend, peers: &Transport, client_threads: &ClientThreads) {
-        client_threads.spawn_on_each(|| backend.clone().run_gathering());
-        client_threads.spawn_on_each(|| backend.clone().run_lease_gathering());
-        client_threads.spawn_on_each(|| backend.clone().run_delivery());
+    fn spawn_tasks(&self, handle: &MemberHandle, peers: &Transport, client_threads: &ClientThreads) {
+        client_threads.spawn_on_each(|| handle.clone().run_gathering());
+        client_threads.spawn_on_each(|| handle.clone().run_lease_gathering());
+        client_threads.spawn_on_each(|| handle.clone().run_delivery());
 
-        tokio::spawn(backend.clone().run_expiry());
-        tokio::spawn(time_of_day::run(backend.clone(), peers.clone()));
-        tokio::spawn(feature_level::run(backend.clone(), peers.clone()));
-        tokio::spawn(time_marks::run(backend.clone()));
-        tokio::spawn(quota_watch::run(backend.clone(), peers.clone()));
+        tokio::spawn(handle.clone().run_expiry());
+        tokio::spawn(time_of_day::run(handle.clone(), peers.clone()));
+        tokio::spawn(feature_level::run(handle.clone(), peers.clone()));
+        tokio::spawn(time_marks::run(handle.clone()));
+        tokio::spawn(quota_watch::run(handle.clone(), peers.clone()));
         tokio::spawn(integrity::watch(self.reader.clone(), self.apply.clone(), self.mailbox.clone()));
 
         let config = self.config;
@@ -230,10 +230,10 @@ impl Wiring<'_> {
             tokio::spawn(integrity::scrub(self.reader.clone(), self.metrics.clone(), config.scrub_bytes_per_second));
         }
         if let Some(retention) = config.auto_compaction {
-            tokio::spawn(compactor::run(backend.clone(), retention));
+            tokio::spawn(compactor::run(handle.clone(), retention));
         }
         if !config.downgrade_check.is_zero() {
-            tokio::spawn(cluster_version::run_downgrade_check(backend.clone(), peers.clone(), config.downgrade_check));
+            tokio::spawn(cluster_version::run_downgrade_check(handle.clone(), peers.clone(), config.downgrade_check));
         }
     }
 }

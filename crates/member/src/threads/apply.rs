@@ -25,7 +25,7 @@ use crate::waiting::Waiting;
 use quorate_go_compat::duration_text;
 use quorate_net::version::major_minor;
 use quorate_node::api::{Input, Payload, SnapshotPoint};
-use quorate_node::apply::{Applier, Step, Task};
+use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::DiskError;
@@ -57,7 +57,7 @@ const ANSWERS_MAX: usize = 512;
 
 /// The state of the apply thread.
 pub(crate) struct ApplyThread {
-    pub applier: Applier<StoreWork>,
+    pub apply_loop: ApplyLoop<StoreWork>,
     pub tasks: Receiver<ApplyTask>,
     pub mailbox: Arc<Mailbox>,
     pub waiting: Arc<Waiting>,
@@ -102,7 +102,7 @@ enum Upkeep {
 impl ApplyThread {
     /// Runs until a [`StoreWork::Stop`] task arrives, or all senders are dropped.
     pub(crate) fn run(mut self) {
-        self.applier.begin();
+        self.apply_loop.begin();
         self.report_news();
 
         let mut upkeep = Upkeep::Unknown;
@@ -110,13 +110,13 @@ impl ApplyThread {
             self.give_back();
 
             // Wait for a task. If none arrives in time, do a step of compaction instead.
-            let task = match (self.applier.next_postponed(), self.wakes_at(upkeep)) {
+            let task = match (self.apply_loop.next_postponed(), self.wakes_at(upkeep)) {
                 (Some(task), _) => Ok(task),
                 (None, None) => self.tasks.recv(),
                 (None, Some(wakes_at)) => self.tasks.recv_until(wakes_at),
             };
             let step = match task {
-                Ok(task) => self.applier.admit(task),
+                Ok(task) => self.apply_loop.admit(task),
                 Err(TakeError::Ended) => break,
                 Err(TakeError::Empty) => {
                     let rests = upkeep == Upkeep::More && Instant::now() < self.pace.next();
@@ -141,16 +141,16 @@ impl ApplyThread {
                 }
                 Some(Step::Own(StoreWork::Moment(answer))) => {
                     // The caller may have stopped waiting.
-                    let _ = answer.send(self.applier.store.moment());
+                    let _ = answer.send(self.apply_loop.store.moment());
                 }
                 Some(Step::Own(StoreWork::Defragment(answer))) => {
-                    self.applier.store.defragment();
+                    self.apply_loop.store.defragment();
                     self.defragmenting.retain(|waiting| !waiting.is_closed());
                     self.defragmenting.push(answer);
                 }
                 Some(Step::Own(StoreWork::Receive(answer))) => {
                     // The connection that brings the snapshot may have closed.
-                    let _ = answer.send(self.applier.store.receive());
+                    let _ = answer.send(self.apply_loop.store.receive());
                 }
             }
 
@@ -169,8 +169,8 @@ impl ApplyThread {
         self.await_checkpoint();
         // A quarantined store is never made durable. The next start detects the problem again, by the alarm or by the
         // checksum.
-        if !self.applier.is_quarantined() {
-            or_die(self.applier.store.close(), "cannot write the last checkpoint");
+        if !self.apply_loop.is_quarantined() {
+            or_die(self.apply_loop.store.close(), "cannot write the last checkpoint");
         }
     }
 
@@ -181,35 +181,35 @@ impl ApplyThread {
             Upkeep::Unknown => Some(Instant::now() + QUIET),
             Upkeep::More => Some(self.pace.next()),
         };
-        let give_back_at = (self.applier.store.spent_bytes() > 0).then_some(self.give_back_next);
+        let give_back_at = (self.apply_loop.store.spent_bytes() > 0).then_some(self.give_back_next);
         upkeep_at.into_iter().chain(give_back_at).min()
     }
 
     /// Releases the next piece of freed memory to the operating system, if the pause since the last piece has passed.
     fn give_back(&mut self) {
-        let spent_bytes = self.applier.store.spent_bytes();
+        let spent_bytes = self.apply_loop.store.spent_bytes();
         if spent_bytes == 0 {
             return;
         }
         let now = Instant::now();
         if now >= self.give_back_next {
-            self.applier.store.give_back(GIVE_BACK_BYTES_MIN.max(spent_bytes / GIVE_BACK_PIECES));
+            self.apply_loop.store.give_back(GIVE_BACK_BYTES_MIN.max(spent_bytes / GIVE_BACK_PIECES));
             self.give_back_next = now + GIVE_BACK_PAUSE;
         }
     }
 
     /// Runs one step of compaction, and returns whether more work is left.
     fn maintain(&mut self) -> Upkeep {
-        if !self.applier.is_at_rest() {
+        if !self.apply_loop.is_at_rest() {
             return Upkeep::Nothing;
         }
 
         let started = Instant::now();
-        let upkeep = match self.applier.store.maintain(self.pace.step_bytes()) {
+        let upkeep = match self.apply_loop.store.maintain(self.pace.step_bytes()) {
             Ok(true) => Upkeep::More,
             Ok(false) => Upkeep::Nothing,
-            Err(error @ DiskError::Corrupt { .. }) if self.applier.has_others() => {
-                self.applier.admit(Task::FoundBroken(error.to_string()));
+            Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_others() => {
+                self.apply_loop.admit(Task::FoundBroken(error.to_string()));
                 self.report_news();
                 Upkeep::Nothing
             }
@@ -226,7 +226,7 @@ impl ApplyThread {
         }
 
         // A defragmentation is complete when no work is left and all obsolete files are deleted.
-        if upkeep == Upkeep::Nothing && self.applier.store.retired_bytes() == 0 {
+        if upkeep == Upkeep::Nothing && self.apply_loop.store.retired_bytes() == 0 {
             for answer in self.defragmenting.drain(..) {
                 // The caller may have stopped waiting.
                 let _ = answer.send(());
@@ -235,7 +235,7 @@ impl ApplyThread {
 
         // Obsolete files can be deleted only after a checkpoint that does not need them.
         let retired_max = if upkeep == Upkeep::Nothing { 0 } else { RETIRED_BYTES };
-        if self.applier.store.retired_bytes() > retired_max && !self.checkpoints.is_under_way() {
+        if self.apply_loop.store.retired_bytes() > retired_max && !self.checkpoints.is_under_way() {
             self.checkpoint();
         }
         upkeep
@@ -243,8 +243,8 @@ impl ApplyThread {
 
     /// Logs the running compaction and records its metrics, if it has finished.
     fn report_compacted(&mut self) {
-        let reader = self.applier.store.reader();
-        let revision = reader.compacted_revision();
+        let reader = self.apply_loop.store.reader();
+        let revision = reader.pruned_revision();
         if revision < reader.compact_revision() {
             return;
         }
@@ -271,12 +271,12 @@ impl ApplyThread {
     fn apply(&mut self) {
         let mut leases: Vec<LeaseChange> = Vec::new();
         let mut answers: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
-        while let Some(entry) = self.applier.next_entry() {
+        while let Some(entry) = self.apply_loop.next_entry() {
             let index = entry.index;
             let changes_members = matches!(entry.payload, Payload::Members { .. });
-            let before = changes_members.then(|| self.applier.store.reader().members());
+            let before = changes_members.then(|| self.apply_loop.store.reader().members());
             let started = Instant::now();
-            let applied = self.applier.apply(entry, &|id| self.waiting.is_local(id));
+            let applied = self.apply_loop.apply(entry, &|id| self.waiting.is_local(id));
             let Some(mut outcome) = or_die(applied, "cannot apply an entry: this member stops") else { break };
             self.entries_since_checkpoint += 1;
 
@@ -306,14 +306,14 @@ impl ApplyThread {
         }
 
         self.report_applied(leases, &mut answers);
-        self.applier.conclude();
+        self.apply_loop.conclude();
         self.report_news();
-        if !self.applier.is_at_rest() {
+        if !self.apply_loop.is_at_rest() {
             return;
         }
 
         let entries_max = self.snapshot_count.max(CHECKPOINT_ENTRIES_MIN);
-        let bytes = self.applier.store.bytes_since_checkpoint();
+        let bytes = self.apply_loop.store.bytes_since_checkpoint();
         if bytes >= UNSAVED_BYTES_MAX {
             self.await_checkpoint();
         }
@@ -328,7 +328,7 @@ impl ApplyThread {
     /// granted a lease finds that the node already knows the lease.
     fn report_applied(&mut self, leases: Vec<LeaseChange>, answers: &mut Vec<(u64, Result<Reply, CallError>)>) {
         self.report_news();
-        if let Some(index) = self.applier.take_reached() {
+        if let Some(index) = self.apply_loop.take_reached() {
             self.mailbox.post_quietly(Input::Applied { index, leases });
         }
         if !answers.is_empty() {
@@ -348,7 +348,7 @@ impl ApplyThread {
         }
 
         if operations.compactions() > 0 && self.compaction.is_none() {
-            let versions_before = self.applier.store.reader().stats().versions_compacted;
+            let versions_before = self.apply_loop.store.reader().stats().versions_compacted;
             self.compaction = Some(CompactionRun { started, versions_before });
         }
 
@@ -374,7 +374,7 @@ impl ApplyThread {
     /// A member that finds itself removed keeps running until another member confirms the removal (see `peer`). At that
     /// point a remaining member has applied the removal.
     fn follow_members(&self, before: Option<&[Member]>) {
-        let reader = self.applier.store.reader();
+        let reader = self.apply_loop.store.reader();
         let members = reader.members();
         let config = self.peers.config();
         if let Some(before) = before {
@@ -389,12 +389,12 @@ impl ApplyThread {
     }
 
     fn checkpoint(&mut self) {
-        self.checkpoints.begin(or_die(self.applier.store.begin_checkpoint(), "cannot write a checkpoint"));
+        self.checkpoints.begin(or_die(self.apply_loop.store.begin_checkpoint(), "cannot write a checkpoint"));
         (self.entries_since_checkpoint, self.is_checkpoint_wanted) = (0, false);
     }
 
     fn end_checkpoint(&mut self, written: Result<u64, DiskError>) {
-        let index = or_die(self.applier.store.end_checkpoint(written), "cannot write a checkpoint");
+        let index = or_die(self.apply_loop.store.end_checkpoint(written), "cannot write a checkpoint");
         tracing::info!("snapshot-index" = index, "saved snapshot to disk");
         self.mailbox.post(Input::Checkpointed { index });
     }
@@ -406,7 +406,7 @@ impl ApplyThread {
     }
 
     fn build_snapshot(&mut self) {
-        let built = self.applier.store.snapshot();
+        let built = self.apply_loop.store.snapshot();
         let checkpoint = &built.checkpoint;
         let point = SnapshotPoint {
             index: checkpoint.applied_index,
@@ -422,7 +422,7 @@ impl ApplyThread {
             self.snapshots.take_arrived(point.index).expect("a snapshot is installed only after it arrived whole");
         self.await_checkpoint();
 
-        let before = self.applier.store.position().applied_index;
+        let before = self.apply_loop.store.position().applied_index;
         tracing::info!(
             "current-applied-index" = before,
             "incoming-leader-snapshot-index" = point.index,
@@ -430,7 +430,7 @@ impl ApplyThread {
             "applying snapshot"
         );
         self.metrics.counts.snapshots_installing.set(1);
-        or_die(self.applier.store.install(received), "cannot install the snapshot that arrived");
+        or_die(self.apply_loop.store.install(received), "cannot install the snapshot that arrived");
         self.metrics.counts.snapshots_installing.set(0);
 
         self.compaction = None;
@@ -443,7 +443,7 @@ impl ApplyThread {
             "applied snapshot"
         );
 
-        self.applier.installed(point);
+        self.apply_loop.installed(point);
         self.report_news();
         self.apply();
     }

@@ -4,7 +4,7 @@
 //! is dropped.
 
 use crate::tasks::queue::bounded;
-use quorate_net::thread::work_behind;
+use quorate_net::thread::spawn_low_priority;
 use quorate_store::watch::WatchHub;
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub(crate) fn start(hub: &WatchHub) -> io::Result<()> {
         // If the queue is full, a wake-up is already pending.
         let _ = calls.try_send(());
     }));
-    let ends_with_the_store = work_behind("history", move || {
+    let ends_with_the_store = spawn_low_priority("history", move || {
         while called.recv().is_ok() {
             while keeper.work() {}
         }

@@ -22,7 +22,7 @@ impl ApplyThread {
     /// Forwards or logs the events that the apply loop has reported since the last call.
     pub(super) fn report_news(&mut self) {
         let own_id = self.peers.config().member_id;
-        for news in self.applier.take_news() {
+        for news in self.apply_loop.take_news() {
             match news {
                 News::Node(input) => self.notify_node(*input),
                 News::Stalled(reason) => tracing::warn!(
@@ -70,10 +70,10 @@ impl ApplyThread {
                     reason = "the members' data differs: the alarm names the one that is not like the majority (0: there is no majority)",
                     "found hash mismatch"
                 ),
-                News::NobodyToRepair => die(
+                News::NoRepairSource => die(
                     "this member's data is not to be trusted, and no other member has any: restore a backup, or start it with \
                      --force-new-cluster to go on with what can be read",
-                    &self.applier.store.reader().corrupt_reason().unwrap_or_default(),
+                    &self.apply_loop.store.reader().corrupt_reason().unwrap_or_default(),
                 ),
                 News::TooMuchHeld => {
                     die("too much happened while this member waited for a store from another one", &"start it again")

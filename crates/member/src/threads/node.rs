@@ -154,7 +154,7 @@ impl NodeThread {
             Effect::Send { to, message } => self.peers.send(to, &message),
             Effect::SendSnapshot { to, message } => self.peers.send_snapshot(to, message),
             Effect::Apply(entries) => self.to_apply(ApplyTask::Entries(entries)),
-            Effect::LendRecords { to, request } => self.peers.lend_records(to, request, self.reader.clone()),
+            Effect::SendRecords { to, request } => self.peers.lend_records(to, request, self.reader.clone()),
             Effect::RepairRecords { from, reply } => self.to_apply(ApplyTask::RepairRecords { from, reply }),
             Effect::RecordsLost => self.to_apply(ApplyTask::RecordsLost),
             Effect::BuildSnapshot => self.to_apply(ApplyTask::BuildSnapshot),
@@ -171,7 +171,7 @@ impl NodeThread {
                  (`quorate ctl member replace` does both); to begin from a backup, restore it on every member before any starts",
                 &format!("entry {index} is committed here, and the leader does not have it"),
             ),
-            Effect::NobodyToRepair => self.to_apply(ApplyTask::GiveUpRepair),
+            Effect::NoRepairSource => self.to_apply(ApplyTask::GiveUpRepair),
             Effect::ReadReady { tickets } => self.waiting.answer_reads(&tickets, Ok(())),
             Effect::ReadFailed { tickets, reason } => {
                 self.waiting.answer_reads(&tickets, Err(CallError::Refused(reason)));

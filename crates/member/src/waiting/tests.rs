@@ -10,7 +10,7 @@ fn enter(
     bytes: usize,
     deadline_ms: u64,
 ) -> Result<(u64, oneshot::Receiver<CommandAnswer>), CallError> {
-    waiting.enter_command(1, Need::Ordinary, bytes, deadline_ms)
+    waiting.enter_command(1, Priority::Ordinary, bytes, deadline_ms)
 }
 
 fn reply(revision: i64) -> CommandAnswer {
@@ -99,7 +99,7 @@ fn a_sleeping_caller_is_woken_by_the_delivery() {
 #[test]
 fn full_means_refuse() {
     let waiting = Waiting::new(1, 1);
-    let own = |bytes, deadline_ms| waiting.enter_command(NO_CONNECTION, Need::Vital, bytes, deadline_ms);
+    let own = |bytes, deadline_ms| waiting.enter_command(NO_CONNECTION, Priority::Vital, bytes, deadline_ms);
     assert!(own(COMMAND_BYTES_MAX, 5).is_ok());
     let refused = Err(CallError::Refused(Refusal::TooManyRequests));
     assert_eq!(own(1, 5).map(|_| ()), refused);
@@ -121,8 +121,8 @@ fn one_connection_leaves_room_for_others() {
         assert!((half * 9 / 10..=half).contains(&flood.len()), "{} of {bytes} bytes", flood.len());
 
         for connection in 2..6 {
-            assert!(waiting.enter_command(connection, Need::Ordinary, bytes, 9).is_ok());
-            assert!(waiting.enter_command(connection, Need::Vital, 10, 9).is_ok());
+            assert!(waiting.enter_command(connection, Priority::Ordinary, bytes, 9).is_ok());
+            assert!(waiting.enter_command(connection, Priority::Vital, 10, 9).is_ok());
         }
 
         for (id, _) in flood {

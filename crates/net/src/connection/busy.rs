@@ -4,13 +4,13 @@ use crate::grpc::body::{ReplyBody, refused};
 use crate::grpc::head::{content_type, full_path, is_grpc};
 use crate::grpc::room::NO_ROOM;
 use crate::reply::refusal;
-use crate::shares::Need;
+use crate::shares::Priority;
 use http::{Request, Response, StatusCode};
 use quorate_proto::method::Method;
 
 /// How much depends on a request, as far as its path tells.
-pub(super) fn need<B>(request: &Request<B>) -> Need {
-    if Method::find(full_path(request)).is_some_and(Method::is_vital) { Need::Vital } else { Need::Ordinary }
+pub(super) fn priority<B>(request: &Request<B>) -> Priority {
+    if Method::find(full_path(request)).is_some_and(Method::is_vital) { Priority::Vital } else { Priority::Ordinary }
 }
 
 /// The memory of a request's head, as HTTP/2 measures it.

@@ -12,7 +12,7 @@ use super::stop::Stop;
 use super::whole::{self, Answerer};
 use super::{HEAD_BYTES_MAX, Rewound, ServeError};
 use crate::grpc::body::ReplyBody;
-use crate::load::{Answer, Opened};
+use crate::load::{CountedBody, Opened};
 use crate::routes::waits_for_others;
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue};
@@ -140,7 +140,7 @@ async fn converse<S, V>(
 ) -> Result<Option<(Taken<S>, V)>, ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
-    V: HttpService<Incoming, ResBody = Answer<ReplyBody>, Error = Infallible>,
+    V: HttpService<Incoming, ResBody = CountedBody<ReplyBody>, Error = Infallible>,
 {
     let io = TokioIo::new(HalfClose::new(stream, exchange.clone()));
     // Without a timer: an idle connection may stay, as at etcd, and TCP tells when the client's machine is gone.

@@ -5,7 +5,7 @@
 use super::Rewound;
 use super::head::{Clock, begin_head};
 use crate::grpc::body::ReplyBody;
-use crate::load::{Held, Opened};
+use crate::load::{MemoryPermit, Opened};
 use bytes::{Bytes, BytesMut};
 use http::Response;
 use http_body::Body;
@@ -33,7 +33,7 @@ pub(super) struct Lasting<S> {
     waiting: BytesMut,
     connection: Opened,
     /// Counts what waits.
-    held: Option<Held>,
+    held: Option<MemoryPermit>,
     /// Whether the end is among what was written or waits.
     is_whole: bool,
     /// Whether nothing more comes, and no end either.

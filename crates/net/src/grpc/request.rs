@@ -372,7 +372,7 @@ pub fn put_frame_head(out: &mut Vec<u8>, length: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::{Loads, What};
+    use crate::load::{Loads, Resource};
     use futures::{FutureExt, StreamExt};
     use http_body::Frame;
     use http_body_util::StreamBody;
@@ -426,11 +426,11 @@ mod tests {
             let mut reader = MessageReader::new(body, wire.len(), None).within(loads.unattributed());
             assert!(poll_fn(|cx| reader.poll_message(cx)).now_or_never().is_none());
 
-            let taken = loads.taken(What::Requests);
+            let taken = loads.taken(Resource::Requests);
             assert!((arrived..=2 * arrived).contains(&taken), "{taken} bytes for {pieces:?}");
             assert!(reader.partial.is_some_and(|partial| partial.capacity() <= taken) && reader.buffered.is_empty());
             drop(reader.arriving);
-            assert_eq!(loads.taken(What::Requests), 0);
+            assert_eq!(loads.taken(Resource::Requests), 0);
         }
     }
 

@@ -4,7 +4,7 @@ use crate::grpc::body::{Chunk, ChunkStream};
 use crate::grpc::bounds::MessageBounds;
 use crate::grpc::request::MessageReader;
 use crate::grpc::status::{Code, Status};
-use crate::load::{Held, Opened};
+use crate::load::{MemoryPermit, Opened};
 use bytes::Bytes;
 use futures::stream;
 use http::{HeaderMap, Response, StatusCode};
@@ -101,7 +101,7 @@ pub struct Messages {
     outcome: Arc<Mutex<Option<Result<(), Status>>>>,
     connection: Option<Opened>,
     /// Counts the message that is arriving.
-    partial: Option<Held>,
+    partial: Option<MemoryPermit>,
 }
 
 impl Messages {

@@ -6,8 +6,8 @@
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{Held, Opened, What};
-use crate::shares::Need;
+use crate::load::{MemoryPermit, Opened, Resource};
+use crate::shares::Priority;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct Arriving(Box<Begun>);
 
 #[derive(Debug)]
 struct Begun {
-    held: Held,
+    held: MemoryPermit,
     deadline: Pin<Box<Sleep>>,
 }
 
@@ -43,7 +43,7 @@ impl Arriving {
             return begun.held.grow_to(bytes);
         }
 
-        let held = connection.take(What::Requests, bytes, || Need::Ordinary);
+        let held = connection.take(Resource::Requests, bytes, || Priority::Ordinary);
         *this =
             held.map(|held| Self(Box::new(Begun { held, deadline: Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT)) })));
         this.is_some()

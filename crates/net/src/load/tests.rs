@@ -7,14 +7,14 @@ use http_body_util::{BodyExt, Full};
 const UNBOUNDED: usize = usize::MAX;
 
 /// A bound on one thing alone.
-fn bounded(what: What, max: usize) -> Arc<Loads> {
+fn bounded(what: Resource, max: usize) -> Arc<Loads> {
     let mut bounds = [UNBOUNDED; KINDS];
     bounds[what as usize] = max;
     Loads::with_bounds(bounds)
 }
 
-fn call(open: &OpenLoad) -> Option<Held> {
-    open.connection().take(What::Calls, 1, || Need::Ordinary)
+fn call(open: &OpenLoad) -> Option<MemoryPermit> {
+    open.connection().take(Resource::Calls, 1, || Priority::Ordinary)
 }
 
 fn is_cut(open: &OpenLoad) -> bool {
@@ -23,7 +23,7 @@ fn is_cut(open: &OpenLoad) -> bool {
 
 #[tokio::test]
 async fn the_connection_that_leaves_the_most_waiting_is_closed() {
-    let loads = bounded(What::Answers, 100_000);
+    let loads = bounded(Resource::Answers, 100_000);
     let connections = [(); 3].map(|()| loads.open(None));
     let answer = |number: usize, bytes: usize| {
         let call = call(&connections[number]).expect("room");
@@ -32,20 +32,20 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
     assert!(!connections.iter().any(is_cut), "within the bound");
     let small: Vec<_> = (0..100).map(|_| answer(0, SMALL_BYTES - 1)).collect();
-    assert_eq!(loads.taken(What::Answers), 95_000, "small ones are not counted");
+    assert_eq!(loads.taken(Resource::Answers), 95_000, "small ones are not counted");
     let further = answer(2, 10_000);
     assert_eq!(connections.each_ref().map(is_cut), [false, true, false]);
     let last = answer(2, 5_000);
     assert!(!is_cut(&connections[0]), "the one that is closed makes room");
     drop((waiting, small, further, last));
-    assert_eq!((loads.taken(What::Answers), loads.taken(What::Calls)), (0, 0));
+    assert_eq!((loads.taken(Resource::Answers), loads.taken(Resource::Calls)), (0, 0));
     drop(connections);
     assert!(loads.connections.lock().open.is_empty());
 }
 
 #[tokio::test]
 async fn a_piece_is_counted_until_it_is_dropped() {
-    let loads = bounded(What::Calls, 2);
+    let loads = bounded(Resource::Calls, 2);
     let open = loads.open(None);
     let place = call(&open).expect("a place");
     assert!(call(&open).is_none());
@@ -53,34 +53,34 @@ async fn a_piece_is_counted_until_it_is_dropped() {
     let piece = answer.frame().await.expect("a frame").expect("no error").into_data().expect("data");
     drop(answer);
     assert!(call(&open).is_some());
-    assert_eq!((piece.len(), loads.taken(What::Answers)), (5_000, 5_000));
+    assert_eq!((piece.len(), loads.taken(Resource::Answers)), (5_000, 5_000));
     drop(piece);
-    assert_eq!(loads.taken(What::Answers), 0);
+    assert_eq!(loads.taken(Resource::Answers), 0);
 }
 
 /// One connection with calls without end is refused at half of the bound, and nobody is closed for it.
 #[test]
 fn one_connection_leaves_room_for_others() {
-    let loads = bounded(What::Calls, 16_000);
+    let loads = bounded(Resource::Calls, 16_000);
     let (greedy, other) = (loads.open(None), loads.open(None));
-    let held: Vec<Held> = std::iter::from_fn(|| call(&greedy)).collect();
+    let held: Vec<MemoryPermit> = std::iter::from_fn(|| call(&greedy)).collect();
     assert_eq!(held.len(), 7_500);
     assert!((0..100).all(|_| call(&greedy).is_none()) && !is_cut(&greedy));
-    let others: Vec<Held> = std::iter::from_fn(|| call(&other)).take(3_000).collect();
+    let others: Vec<MemoryPermit> = std::iter::from_fn(|| call(&other)).take(3_000).collect();
     assert_eq!(others.len(), 3_000);
 }
 
 /// However many connections take as much as they get and never end, another one gets its calls.
 #[test]
 fn many_greedy_connections_leave_room_for_others() {
-    let loads = bounded(What::Calls, 16_000);
-    let mut greedy: Vec<(OpenLoad, Vec<Held>)> = Vec::new();
+    let loads = bounded(Resource::Calls, 16_000);
+    let mut greedy: Vec<(OpenLoad, Vec<MemoryPermit>)> = Vec::new();
     let mut closed = 0;
     for number in 0..100 {
         let open = loads.open(None);
-        let held: Vec<Held> = std::iter::from_fn(|| call(&open)).collect();
+        let held: Vec<MemoryPermit> = std::iter::from_fn(|| call(&open)).collect();
         assert!(held.len() >= 10, "{} calls of connection {number}", held.len());
-        assert!(loads.taken(What::Calls) <= 16_000);
+        assert!(loads.taken(Resource::Calls) <= 16_000);
         greedy.push((open, held));
         let before = greedy.len();
         greedy.retain(|(open, _)| !is_cut(open));
@@ -96,13 +96,13 @@ fn half_requests_leave_room_for_others() {
     const PIECE: usize = 16 << 10;
     const PIECES: usize = 64;
     for begin in (0..4 * PIECES).step_by(3) {
-        let loads = bounded(What::Requests, PIECES * PIECES * PIECE);
+        let loads = bounded(Resource::Requests, PIECES * PIECES * PIECE);
         let begun = || {
             let open = loads.open(None);
-            let held = open.connection().take(What::Requests, 0, || Need::Ordinary).expect("room for nothing");
+            let held = open.connection().take(Resource::Requests, 0, || Priority::Ordinary).expect("room for nothing");
             (open, held)
         };
-        let mut half: Vec<(OpenLoad, Held)> = Vec::new();
+        let mut half: Vec<(OpenLoad, MemoryPermit)> = Vec::new();
         let (other, mut put) = begun();
         for turn in 1..=begin + 8 {
             half.push(begun());
@@ -120,8 +120,8 @@ fn half_requests_leave_room_for_others() {
 /// A refusal among equals closes nobody, and looks at all connections only once.
 #[test]
 fn equals_are_refused() {
-    let loads = bounded(What::Calls, 160);
-    let crowd: Vec<(OpenLoad, Held)> = (0..149)
+    let loads = bounded(Resource::Calls, 160);
+    let crowd: Vec<(OpenLoad, MemoryPermit)> = (0..149)
         .map(|_| {
             let open = loads.open(None);
             let held = call(&open).expect("room");
@@ -130,8 +130,8 @@ fn equals_are_refused() {
         .collect();
     let further = loads.open(None);
     assert!(call(&further).is_none() && !crowd.iter().any(|(open, _)| is_cut(open)));
-    assert_eq!(loads.bound(What::Calls).heaviest.load(Relaxed), 1);
-    let vital = further.connection().take(What::Calls, 1, || Need::Vital);
+    assert_eq!(loads.bound(Resource::Calls).heaviest.load(Relaxed), 1);
+    let vital = further.connection().take(Resource::Calls, 1, || Priority::Vital);
     assert!(vital.is_some(), "the last part is for administration, leases and members");
 }
 
@@ -144,13 +144,13 @@ fn numbers_are_given_again() {
     drop(second);
     let again = [(); 2].map(|()| loads.open(None));
     assert_eq!(again.each_ref().map(|open| open.connection().number()), [2, 4]);
-    let own = loads.unattributed().take(What::Requests, 5, || Need::Ordinary);
-    assert!(own.is_some() && loads.taken(What::Requests) == 5, "what the process itself takes is counted");
+    let own = loads.unattributed().take(Resource::Requests, 5, || Priority::Ordinary);
+    assert!(own.is_some() && loads.taken(Resource::Requests) == 5, "what the process itself takes is counted");
 }
 
 #[tokio::test]
 async fn a_connection_is_served_until_it_must_be_closed() {
-    let loads = bounded(What::Answers, 10_000);
+    let loads = bounded(Resource::Answers, 10_000);
     let open = loads.open(None);
     assert_eq!(open.connection().unless_cut(async { 7 }).await, Some(7));
     let serving = async {
@@ -163,15 +163,15 @@ async fn a_connection_is_served_until_it_must_be_closed() {
 
 #[test]
 fn a_request_is_counted_until_its_last_part_is_dropped() {
-    let loads = bounded(What::Requests, 1 << 20);
+    let loads = bounded(Resource::Requests, 1 << 20);
     let open = loads.open(None);
     let request = open.connection().keep_request(vec![7; 300_000].into()).expect("room");
     let key = request.slice(..3);
     drop(request);
-    assert_eq!(loads.taken(What::Requests), 300_000);
+    assert_eq!(loads.taken(Resource::Requests), 300_000);
     assert!(open.connection().keep_request(vec![7; 300_000].into()).is_none());
     assert!(open.connection().keep_request(vec![7; 100].into()).is_some(), "a small one needs no room");
 
     drop(key);
-    assert_eq!(loads.taken(What::Requests), 0);
+    assert_eq!(loads.taken(Resource::Requests), 0);
 }

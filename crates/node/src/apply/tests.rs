@@ -12,13 +12,13 @@ use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 
 /// Returns the apply loop of member 1 in a cluster of `members` members.
-fn applier(members: u64) -> Applier<&'static str> {
+fn apply_loop(members: u64) -> ApplyLoop<&'static str> {
     let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 1 << 16 } };
     let table = (1..=members).map(|id| Member { id, ..Member::default() }).collect();
     let conf_state = ConfState { voters: (1..=members).collect(), ..ConfState::default() };
     let bootstrap = Bootstrap { members: table, conf_state };
     let store = Store::open(Arc::new(MemoryDisk::new()), "store", config, bootstrap).expect("an empty disk");
-    Applier::new(store, 1)
+    ApplyLoop::new(store, 1)
 }
 
 fn put(index: u64) -> CommittedEntry {
@@ -29,85 +29,85 @@ fn put(index: u64) -> CommittedEntry {
 }
 
 /// Applies all queued entries, and returns the index that was reached.
-fn apply_all(applier: &mut Applier<&'static str>) -> Option<u64> {
-    while let Some(entry) = applier.next_entry() {
-        let outcome = applier.apply(entry, &|_| true).expect("a sound disk").expect("nothing is wrong");
+fn apply_all(apply_loop: &mut ApplyLoop<&'static str>) -> Option<u64> {
+    while let Some(entry) = apply_loop.next_entry() {
+        let outcome = apply_loop.apply(entry, &|_| true).expect("a sound disk").expect("nothing is wrong");
         assert_eq!(outcome.replies.len(), 1);
     }
-    applier.conclude();
-    applier.take_reached()
+    apply_loop.conclude();
+    apply_loop.take_reached()
 }
 
-fn reported(applier: &mut Applier<&'static str>) -> Vec<String> {
-    applier.take_news().iter().map(|news| format!("{news:?}")).collect()
+fn reported(apply_loop: &mut ApplyLoop<&'static str>) -> Vec<String> {
+    apply_loop.take_news().iter().map(|news| format!("{news:?}")).collect()
 }
 
-fn keys(applier: &Applier<&'static str>) -> i64 {
+fn keys(apply_loop: &ApplyLoop<&'static str>) -> i64 {
     let all = RangeRequest { key: Bytes::from_static(&[0]), range_end: Bytes::from_static(&[0]), ..Default::default() };
-    applier.store.reader().range(&all).expect("a sound store").count
+    apply_loop.store.reader().range(&all).expect("a sound store").count
 }
 
 #[test]
 fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
-    let mut applier = applier(3);
-    assert!(matches!(applier.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
-    assert_eq!((apply_all(&mut applier), keys(&applier)), (Some(2), 2));
+    let mut apply_loop = apply_loop(3);
+    assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
+    assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
 
-    assert!(applier.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
-    assert!(applier.is_quarantined() && !applier.is_at_rest());
-    assert_eq!(reported(&mut applier), ["Quarantined(\"a bit turned over\")", "Node(StoreBroken)"]);
-    assert!(applier.admit(Task::Entries(vec![put(3), put(4)])).is_none(), "it waits for the other store");
-    assert!(applier.admit(Task::InTurn("a backup")).is_none());
-    assert!(matches!(applier.admit(Task::AtOnce("a snapshot")), Some(Step::Own("a snapshot"))));
-    assert!(applier.admit(Task::BuildSnapshot).is_none());
-    assert_eq!(reported(&mut applier), ["Node(SnapshotBuilt(None))"]);
-    assert!(applier.admit(Task::GiveUpRepair).is_none());
-    assert_eq!(reported(&mut applier), ["NobodyToRepair"]);
-    assert!(applier.next_entry().is_none());
+    assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
+    assert!(apply_loop.is_quarantined() && !apply_loop.is_at_rest());
+    assert_eq!(reported(&mut apply_loop), ["Quarantined(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert!(apply_loop.admit(Task::Entries(vec![put(3), put(4)])).is_none(), "it waits for the other store");
+    assert!(apply_loop.admit(Task::InTurn("a backup")).is_none());
+    assert!(matches!(apply_loop.admit(Task::AtOnce("a snapshot")), Some(Step::Own("a snapshot"))));
+    assert!(apply_loop.admit(Task::BuildSnapshot).is_none());
+    assert_eq!(reported(&mut apply_loop), ["Node(SnapshotBuilt(None))"]);
+    assert!(apply_loop.admit(Task::GiveUpRepair).is_none());
+    assert_eq!(reported(&mut apply_loop), ["NobodyToRepair"]);
+    assert!(apply_loop.next_entry().is_none());
 
     // The replacement store has already applied entry 3, the first of the two held entries.
-    let mut other = self::applier(3);
+    let mut other = self::apply_loop(3);
     other.admit(Task::Entries(vec![put(1), put(2), put(3)]));
     apply_all(&mut other);
-    applier.store = other.store;
-    applier.installed(SnapshotPoint { index: 3, term: 1, conf_state: ConfState::default() });
-    assert_eq!((apply_all(&mut applier), keys(&applier)), (Some(4), 4));
-    assert!(applier.is_at_rest());
-    assert_eq!(reported(&mut applier)[1..], ["Replaced(3)", "Node(OwnAlarm { stands: false })"]);
+    apply_loop.store = other.store;
+    apply_loop.installed(SnapshotPoint { index: 3, term: 1, conf_state: ConfState::default() });
+    assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(4), 4));
+    assert!(apply_loop.is_at_rest());
+    assert_eq!(reported(&mut apply_loop)[1..], ["Replaced(3)", "Node(OwnAlarm { stands: false })"]);
 }
 
 #[test]
 fn a_member_alone_goes_on_with_what_can_be_read() {
-    let mut applier = applier(1);
-    assert!(applier.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
-    assert_eq!(reported(&mut applier), ["BrokenAlone(\"a bit turned over\")", "Node(StoreBroken)"]);
-    assert!(matches!(applier.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
-    assert_eq!(apply_all(&mut applier), Some(1));
+    let mut apply_loop = apply_loop(1);
+    assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
+    assert_eq!(reported(&mut apply_loop), ["BrokenAlone(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
+    assert_eq!(apply_all(&mut apply_loop), Some(1));
 }
 
 #[test]
 fn what_a_new_store_holds_already_is_not_applied_again() {
-    let mut applier = applier(3);
-    applier.admit(Task::Entries(vec![put(1), put(2)]));
-    apply_all(&mut applier);
-    assert!(matches!(applier.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
-    assert_eq!((apply_all(&mut applier), keys(&applier)), (Some(2), 2));
+    let mut apply_loop = apply_loop(3);
+    apply_loop.admit(Task::Entries(vec![put(1), put(2)]));
+    apply_all(&mut apply_loop);
+    assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1), put(2)])), Some(Step::Apply)));
+    assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
 }
 
 #[test]
 fn tasks_wait_behind_an_entry_that_waits_for_a_record() {
-    let mut applier = applier(3);
-    applier.is_stalled = true;
-    applier.entries.push_back(put(1));
-    assert!(applier.admit(Task::InTurn("a checkpoint")).is_none());
-    assert!(applier.admit(Task::Entries(vec![put(2)])).is_none());
-    assert!(applier.next_postponed().is_none() && applier.next_entry().is_none());
-    assert!(matches!(applier.admit(Task::AtOnce("a stop")), Some(Step::Own("a stop"))));
-    assert!(matches!(applier.admit(Task::RecordsRepaired), Some(Step::Apply)));
-    assert_eq!(apply_all(&mut applier), Some(1));
-    let next = applier.next_postponed().expect("a checkpoint");
-    assert!(matches!(applier.admit(next), Some(Step::Own("a checkpoint"))));
-    let next = applier.next_postponed().expect("entries");
-    assert!(matches!(applier.admit(next), Some(Step::Apply)));
-    assert_eq!((apply_all(&mut applier), keys(&applier)), (Some(2), 2));
+    let mut apply_loop = apply_loop(3);
+    apply_loop.is_stalled = true;
+    apply_loop.entries.push_back(put(1));
+    assert!(apply_loop.admit(Task::InTurn("a checkpoint")).is_none());
+    assert!(apply_loop.admit(Task::Entries(vec![put(2)])).is_none());
+    assert!(apply_loop.next_postponed().is_none() && apply_loop.next_entry().is_none());
+    assert!(matches!(apply_loop.admit(Task::AtOnce("a stop")), Some(Step::Own("a stop"))));
+    assert!(matches!(apply_loop.admit(Task::RecordsRepaired), Some(Step::Apply)));
+    assert_eq!(apply_all(&mut apply_loop), Some(1));
+    let next = apply_loop.next_postponed().expect("a checkpoint");
+    assert!(matches!(apply_loop.admit(next), Some(Step::Own("a checkpoint"))));
+    let next = apply_loop.next_postponed().expect("entries");
+    assert!(matches!(apply_loop.admit(next), Some(Step::Apply)));
+    assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
 }

@@ -112,7 +112,7 @@ impl Consensus {
 
     /// Returns whether the next tick ends the leader lease: the election timeout after the leader's last message,
     /// during which a follower refuses to vote.
-    pub(crate) fn is_promise_ending(&self) -> bool {
+    pub(crate) fn is_leader_lease_ending(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()
     }

@@ -82,7 +82,7 @@ impl Node {
         }
 
         let ticks = self.ticks;
-        let is_ending = self.consensus.is_promise_ending();
+        let is_ending = self.consensus.is_leader_lease_ending();
         let asked = self.failover.pre_vote.take_if(|request| is_ending && ticks <= request.tick + PRE_VOTE_KEPT_TICKS);
         let transferee = self.consensus.transferee();
         self.consensus.tick(asked.is_some());

@@ -38,7 +38,7 @@ pub(super) struct Integrity {
     ask_tick: u64,
     /// Number of repair requests sent so far. It selects the next member to ask.
     asked: usize,
-    /// Whether [`Effect::NobodyToRepair`] has been reported.
+    /// Whether [`Effect::NoRepairSource`] has been reported.
     is_given_up: bool,
     /// The members that requested this member's store, each with the index that the store must have applied.
     askers: BTreeMap<u64, u64>,
@@ -144,7 +144,7 @@ impl Node {
         }
         if self.integrity.is_broken && !self.integrity.is_given_up && self.is_alone() {
             self.integrity.is_given_up = true;
-            self.effects.push(Effect::NobodyToRepair);
+            self.effects.push(Effect::NoRepairSource);
         }
         if self.integrity.is_broken && !self.is_repairing() && self.ticks >= self.integrity.ask_tick {
             self.integrity.ask_tick = self.ticks + ASK_ELECTIONS * election_ticks;

@@ -83,7 +83,7 @@ impl Node {
     /// Handles another member's request for copies of records.
     pub(super) fn hear_records_request(&mut self, from: u64, request: RecordsRequest) {
         if self.consensus.members().get(from).is_some() && !self.is_store_broken() {
-            self.effects.push(Effect::LendRecords { to: from, request });
+            self.effects.push(Effect::SendRecords { to: from, request });
         }
     }
 

@@ -413,9 +413,9 @@ impl Cluster {
                 Effect::LeasesRefused { tickets, reason } => {
                     member.refused.extend(tickets.into_iter().map(|ticket| (ticket, reason)));
                 }
-                Effect::NobodyToRepair
+                Effect::NoRepairSource
                 | Effect::Status(_)
-                | Effect::LendRecords { .. }
+                | Effect::SendRecords { .. }
                 | Effect::RepairRecords { .. }
                 | Effect::LogTooShort { .. }
                 | Effect::LogDiffers { .. }

@@ -286,7 +286,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         Effect::Apply(entries) => {
             entries.iter().fold(format!("{id}: apply"), |words, entry| words + " " + &committed(entry))
         }
-        Effect::LendRecords { to, request } => format!("{id}: lend {to} {}", record_words(request)),
+        Effect::SendRecords { to, request } => format!("{id}: lend {to} {}", record_words(request)),
         Effect::RepairRecords { from, .. } => format!("{id}: repair with what {from} has"),
         Effect::LogTooShort { acknowledged, last_index } => {
             format!("{id}: the log ends at {last_index}, and {acknowledged} were acknowledged")
@@ -302,7 +302,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
             format!("{id}: remaining {:?}", replies.iter().map(|reply| reply.remaining_ms).collect::<Vec<_>>())
         }
         Effect::LeasesRefused { tickets, reason } => format!("{id}: refuse leases {tickets:?}: {reason:?}"),
-        Effect::NobodyToRepair => format!("{id}: nobody to repair it"),
+        Effect::NoRepairSource => format!("{id}: nobody to repair it"),
         Effect::Refused { ids, reason } => format!("{id}: refuse {ids:?}: {reason:?}"),
         Effect::Status(status) => format!(
             "{id}: status term={} leader={} changes={}{}{}",

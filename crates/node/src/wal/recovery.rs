@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 /// The state of a log, built up while its frames are replayed.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct LogFiles {
     pub(super) recovered: Recovered,
     pub(super) sealed: Vec<Sealed>,
     /// The newest segment, or `None` if the folder has no log.
@@ -75,8 +75,8 @@ pub(super) fn decode_header(path: &str, bytes: &[u8]) -> Result<SegmentHeader, D
 }
 
 /// Replays a folder's whole log, and checks that it contains all committed entries.
-pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Found, DiskError> {
-    let mut found = Found { next_frame: 1, ..Found::default() };
+pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<LogFiles, DiskError> {
+    let mut found = LogFiles { next_frame: 1, ..LogFiles::default() };
     replay_all(disk, folder, identity, 0, &mut found)?;
 
     let last = found.recovered.last().index;
@@ -108,7 +108,7 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
     let mut before_damage = None;
     let mut damage = None;
     for sequence in sequences(disk, folder).unwrap_or_default() {
-        let mut found = Found::default();
+        let mut found = LogFiles::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
             // Replay cannot start at a segment without frames, which records neither position nor hard state.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
@@ -136,7 +136,7 @@ fn replay_all(
     folder: &str,
     identity: Identity,
     from_sequence: u64,
-    found: &mut Found,
+    found: &mut LogFiles,
 ) -> Result<(), DiskError> {
     let in_folder = |error| DiskError::io(folder, error);
     // A process that crashed may have left file names that are not durable. Sync them, so that a later power cut cannot
@@ -241,7 +241,7 @@ struct Frames {
 }
 
 /// Replays a segment's frames into `found`, up to the first frame that is invalid or out of sequence.
-fn replay_segment(segment: &Segment, found: &mut Found) -> Result<Frames, DiskError> {
+fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, DiskError> {
     let mut offset = FIRST_FRAME_OFFSET;
     let mut last = offset;
     let mut index_max = 0;
@@ -320,7 +320,7 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     segment.file.sync()
 }
 
-impl Found {
+impl LogFiles {
     /// Replays one record. Fails with a description if the record contradicts the log so far.
     fn take(&mut self, record: ReadRecord) -> Result<(), String> {
         let first = !std::mem::replace(&mut self.has_records, true);

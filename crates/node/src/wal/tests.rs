@@ -479,7 +479,7 @@ fn lives_are_told_apart_without_a_clock() {
     let mut before = 1_900_000_000_000_000_000;
     for seed in 0..20 {
         let (mut wal, _) = open(&disk).expect("it opens");
-        let life = wal.begin_life().expect("the disk works");
+        let life = wal.next_incarnation().expect("the disk works");
         assert!(life > before, "{life} after {before}");
         before = life;
         drop(wal);

@@ -12,8 +12,8 @@ use quorate_proto::quoratepb::{BackupRequest, BackupResponse, BackupState};
 
 /// Carries a request out.
 pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<Bytes, Status> {
-    let backend = call.member();
-    backend.read_barrier().await?;
+    let handle = call.member();
+    handle.read_barrier().await?;
     let action = request.action();
     // An order is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
     let shortfall = match action {
@@ -24,9 +24,9 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
         }
     };
 
-    let view = backend.reader().backup();
-    let Health { problem, warnings, waiting_s } = backup::health(backend, &view);
-    let unix_s = backup::unix_s(backend);
+    let view = handle.reader().backup();
+    let Health { problem, warnings, waiting_s } = backup::health(handle, &view);
+    let unix_s = backup::unix_s(handle);
     let waiting = view.running().filter(|(_, mark)| !view.is_covered_by(mark));
     let (waiting_entries, waiting_since_unix_s) =
         waiting.map_or((0, 0), |(_, mark)| (view.applied.index.saturating_sub(mark.index).max(1), unix_s - waiting_s));

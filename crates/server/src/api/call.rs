@@ -1,6 +1,6 @@
 //! Runs a v3 call from its headers to its outcome. Calls over gRPC, JSON and WebSocket all pass through this module.
 
-use super::dispatch::{self, admit};
+use super::dispatch::{self, decode_and_authorize};
 use super::{kv, lease, watch};
 use crate::request::{Gate, Origin, Record, Reply, Request, Stopping};
 use bytes::Bytes;
@@ -130,11 +130,11 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
 
         match method {
             Method::Range => {
-                let (call, range) = admit(request, method, bytes).await?;
+                let (call, range) = decode_and_authorize(request, method, bytes).await?;
                 kv::range(&call, &range).await
             }
             Method::Put => {
-                let (call, put) = admit(request, method, bytes).await?;
+                let (call, put) = decode_and_authorize(request, method, bytes).await?;
                 kv::put(&call, put).await
             }
             // Other methods are rarer, or wait long anyway. Boxing them keeps the future of Range and Put small.

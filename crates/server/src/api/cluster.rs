@@ -5,7 +5,7 @@
 
 use crate::api::call;
 use crate::api::kv::unexpected;
-use crate::request::{Authorized, Door, Gate, Origin, Stopping};
+use crate::request::{Authorized, ClientProtocol, Gate, Origin, Stopping};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http_body_util::Full;
@@ -164,7 +164,7 @@ pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequ
 
 /// The same for the peer port.
 pub(crate) fn promotion(gate: Arc<Gate>, connection: Opened, stopping: Stopping) -> Promotion {
-    let origin = Origin { door: Door::Peer, connection, common_name: None };
+    let origin = Origin { protocol: ClientProtocol::Peer, connection, common_name: None };
     Arc::new(move |id, headers| {
         let (gate, origin, stopping) = (gate.clone(), origin.clone(), stopping.clone());
         Box::pin(async move {

@@ -14,13 +14,13 @@ use quorate_store::auth::Act;
 use std::sync::Arc;
 
 /// Decodes, validates and authorizes the only message of a call.
-pub(super) async fn admit<M: Action>(
+pub(super) async fn decode_and_authorize<M: Action>(
     request: &Arc<Request>,
     method: Method,
     bytes: Bytes,
 ) -> Result<(Authorized, M), Status> {
     let arrival = Arrival { request, method, bytes: bytes.len() };
-    let admitted = request.origin().admit(method, &bytes, request.gate().txn_levels_max()).await;
+    let admitted = request.origin().reserve_decoding(method, &bytes, request.gate().txn_levels_max()).await;
     if let Some(decoded) = admitted.map_err(|status| malformed(method, status))? {
         request.keep(decoded);
     }
@@ -39,10 +39,10 @@ pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes
 
 /// Decodes, validates and authorizes the only message of a call, and runs the handler of its method.
 pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes) -> Result<Reply, Status> {
-    // The handler's parameter type determines the message type that `admit` decodes.
+    // The handler's parameter type determines the message type that `decode_and_authorize` decodes.
     macro_rules! handle {
         (|$call:ident, $message:ident| $handler:expr) => {{
-            let (call, $message) = admit(request, method, bytes.clone()).await?;
+            let (call, $message) = decode_and_authorize(request, method, bytes.clone()).await?;
             let $call = &call;
             $handler.map(Reply::from).map_err(|status| failed(method, status))
         }};

@@ -5,9 +5,9 @@
 
 use crate::api::checks::writes_nothing;
 use crate::api::header::header_only;
-use crate::api::patience::RepairWait;
 use crate::api::range::{answer, answer_fields, answer_in_messages};
-use crate::request::{Authorized, Reply, tell_if_slow_range};
+use crate::api::repair_wait::RepairWait;
+use crate::request::{Authorized, Reply, log_if_slow_range};
 use bytes::Bytes;
 use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
@@ -99,14 +99,14 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
         Err(error) => Err(error),
     };
 
-    tell_if_slow_range(call.gate(), request, &reply, started.elapsed());
+    log_if_slow_range(call.gate(), request, &reply, started.elapsed());
     reply
 }
 
 /// Runs a long range on another thread. Returns `None` if compaction removed the revision that the range's transaction
 /// reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
-    call.read_aside(long.holds_contents(), move || long.run()).await
+    call.read_on_blocking_thread(long.holds_contents(), move || long.run()).await
 }
 
 pub(super) async fn put(call: &Authorized, request: PutRequest) -> Result<Reply, Status> {

@@ -179,11 +179,11 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
     let LeaseKeepAliveRequest { id } = decode_streamed(Method::LeaseKeepAlive, bytes)?;
     let call = request.authorize(Act::LeaseRenew(id), Freshness::Provisional).await?;
-    let backend = call.member();
+    let handle = call.member();
 
     // A missing lease does not fail the stream. Its response has a TTL of 0.
-    let ttl_s = if backend.reader().feature_level() >= FeatureLevel::V0_3 {
-        backend.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
+    let ttl_s = if handle.reader().feature_level() >= FeatureLevel::V0_3 {
+        handle.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
         renew_in_log(&call, id).await?
     };
@@ -191,7 +191,7 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
         call.gate().metrics.counts.leases_renewed.increment();
     }
 
-    let header = Some(call.header(backend.reader().revision()));
+    let header = Some(call.header(handle.reader().revision()));
     Ok(framed(&LeaseKeepAliveResponse { header, id, ttl: ttl_s.unwrap_or(0) }))
 }
 

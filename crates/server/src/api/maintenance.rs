@@ -159,7 +159,7 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
 async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
     let reader = call.reader().clone();
     let started = Instant::now();
-    let hashed = call.read_aside(false, move || reader.hash_kv(revision)).await;
+    let hashed = call.read_on_blocking_thread(false, move || reader.hash_kv(revision)).await;
     seconds.observe(started.elapsed().as_secs_f64());
     Ok(hashed?)
 }
@@ -196,8 +196,8 @@ pub(super) async fn move_leader(call: &Authorized, request: MoveLeaderRequest) -
     if target != own_id {
         let mut changes = call.member().subscribe_status();
         call.member().transfer_leader(target);
-        let patience = 2 * call.gate().settings.election_timeout + TRANSFER_ALLOWANCE;
-        let led = timeout(patience, changes.wait_for(|status| status.leader == target)).await;
+        let timeout = 2 * call.gate().settings.election_timeout + TRANSFER_ALLOWANCE;
+        let led = tokio::time::timeout(timeout, changes.wait_for(|status| status.leader == target)).await;
         if !matches!(led, Ok(Ok(_))) {
             return Err(Status::new(Code::Unknown, "etcdserver: request timed out, leader transfer took too long"));
         }

@@ -19,13 +19,13 @@ mod kv;
 mod lease;
 mod lock;
 pub(crate) mod maintenance;
-mod patience;
 mod queue;
 mod range;
+mod repair_wait;
 mod snapshot;
-mod untaken;
+mod stalled_reply;
 mod watch;
-mod wire;
+mod watch_response;
 
 pub(crate) use call::{Opened, UnaryCall, call, open};
 

@@ -8,15 +8,15 @@
 use crate::api::header::{
     begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
 };
-use crate::api::patience::RepairWait;
-use crate::api::untaken::guarded;
+use crate::api::repair_wait::RepairWait;
+use crate::api::stalled_reply::guarded;
 use crate::request::Reply;
 use bytes::Bytes;
 use futures::StreamExt;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{Held, Opened};
+use quorate_net::load::{MemoryPermit, Opened};
 use quorate_net::turns;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_store::apply::reply::AnswerFields;
@@ -92,7 +92,7 @@ struct Unsent<R> {
     /// Bytes that the remaining records must add up to.
     bytes: u64,
     /// Charges the connection for the record positions and keys that stay in memory until the client reads the reply.
-    _held: Option<Held>,
+    _held: Option<MemoryPermit>,
 }
 
 impl<R: Records> Unsent<R> {
@@ -159,7 +159,7 @@ pub(super) async fn answer_fields(
 
     if fields.bytes > WHOLE_BYTES_MAX {
         let pieces = in_pieces(header, fields, nothing, total, connection);
-        return Ok(Reply::Stream(guarded(pieces, move || files.are_needed_by_nobody_else())));
+        return Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files())));
     }
 
     let mut out = begin_framed(header, fields.bytes as usize);
@@ -186,9 +186,7 @@ fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Resul
 pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
     let files = (reply.items.encoded_bytes() > WHOLE_BYTES_MAX).then(|| reply.items.kept_files());
     match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?, files) {
-        (Reply::Stream(pieces), Some(files)) => {
-            Ok(Reply::Stream(guarded(pieces, move || files.are_needed_by_nobody_else())))
-        }
+        (Reply::Stream(pieces), Some(files)) => Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files()))),
         (answer, _) => Ok(answer),
     }
 }
@@ -264,7 +262,7 @@ fn in_pieces<R: Records>(
 pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, connection: &Opened) -> Reply {
     let files = reply.items.kept_files();
     let messages = in_messages(header, reply.items, Tail { more: reply.more, count: reply.count }, connection);
-    Reply::Stream(guarded(messages, move || files.are_needed_by_nobody_else()))
+    Reply::Stream(guarded(messages, move || files.pins_deleted_files()))
 }
 
 /// Streams the records as `RangeStreamResponse` messages of about [`MESSAGE_BYTES`] each.

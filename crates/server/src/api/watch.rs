@@ -7,7 +7,7 @@
 //! again after each change of users or roles, before it gets further events.
 
 use crate::api::dispatch::decode_streamed;
-use crate::api::wire::{Fields, put_response};
+use crate::api::watch_response::{Fields, put_response};
 use crate::request::{Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;
 use futures::Stream;
@@ -17,7 +17,7 @@ use http_body::Body;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{Held, What};
+use quorate_net::load::{MemoryPermit, Resource};
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -79,7 +79,7 @@ struct WatchCall<B> {
     /// Estimated memory of each watcher, by watch id.
     sizes: BTreeMap<i64, usize>,
     /// The memory permit for the sum of `sizes`.
-    held: Held,
+    held: MemoryPermit,
     /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
     /// Timer for progress notifications. It starts with the first watcher that asks for them.
@@ -95,7 +95,7 @@ struct WatchCall<B> {
     /// Events of the first revision in `large` that are read but not sent yet.
     read_ahead: Vec<Bytes>,
     /// The memory permit for `unsent`, `large` and `read_ahead`.
-    unsent_held: Option<Held>,
+    unsent_held: Option<MemoryPermit>,
     /// The pending wait for this connection's turn on the client thread.
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
@@ -129,7 +129,7 @@ where
         stream: None,
         wakeup: Arc::default(),
         sizes: BTreeMap::new(),
-        held: request.connection().nothing(What::Watchers),
+        held: request.connection().nothing(Resource::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
         authorized: BTreeMap::new(),
@@ -223,7 +223,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         };
 
         let started = Instant::now();
-        let (large, unsent) = stream.next_apart(CHUNK_BYTES, &|watch_id| self.fragmented.contains(&watch_id));
+        let (large, unsent) = stream.next_with_large(CHUNK_BYTES, &|watch_id| self.fragmented.contains(&watch_id));
         if large.is_empty() && unsent.is_empty() {
             return Poll::Ready(Ok(()));
         }

@@ -4,7 +4,7 @@
 //! invariant: everybody who waits hears the outcome of a check that began with the same password against the same hash.
 
 use parking_lot::Mutex;
-use quorate_net::shares::{Need, may_hold};
+use quorate_net::shares::{Priority, may_hold};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -49,7 +49,7 @@ impl Checks {
     pub(crate) fn join(&self, question: Question, answer: oneshot::Sender<bool>) -> Joined {
         let table = &mut *self.table.lock();
         if let Some(waiting) = table.waiting.get_mut(&question) {
-            if !may_hold(waiting.len(), table.followers + 1, FOLLOWERS_MAX, Need::Ordinary) {
+            if !may_hold(waiting.len(), table.followers + 1, FOLLOWERS_MAX, Priority::Ordinary) {
                 return Joined::Full;
             }
             table.followers += 1;

@@ -1,6 +1,6 @@
 //! The time, on each clock that tokens use, as an argument.
 
-use quorate_member::Backend;
+use quorate_member::MemberHandle;
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::Instant;
 
@@ -25,10 +25,10 @@ pub(crate) struct ClusterTime {
 
 impl Moment {
     /// This one.
-    pub(crate) fn now(backend: &Backend) -> Self {
-        let (steady, clock) = (Instant::now(), backend.cluster_clock());
+    pub(crate) fn now(handle: &MemberHandle) -> Self {
+        let (steady, clock) = (Instant::now(), handle.cluster_clock());
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
-        let cluster = (backend.reader().feature_level() >= FeatureLevel::V0_3).then(|| {
+        let cluster = (handle.reader().feature_level() >= FeatureLevel::V0_3).then(|| {
             let reading = clock.steady_reading(steady);
             ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
         });

@@ -3,7 +3,7 @@
 use super::token::Token;
 use crate::config::{Config, InitialClusterState};
 use prost::Message;
-use quorate_member::Backend;
+use quorate_member::MemberHandle;
 use quorate_member::peer::{Admission, Transport};
 use quorate_member::{CallError, FOUNDING_TERM};
 use quorate_proto::etcdserverpb::Member;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 struct Admitter {
-    backend: Backend,
+    handle: MemberHandle,
     peers: Transport,
     token: Token,
     /// Only a member that runs with `auto` itself lets the token change its cluster.
@@ -29,9 +29,9 @@ struct Admitter {
 }
 
 /// The peer port's service for members without data.
-pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport) -> Admission {
+pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport) -> Admission {
     let admitter = Arc::new(Admitter {
-        backend,
+        handle,
         peers,
         token: Token::new(&config.initial_cluster_token),
         is_open: config.initial_cluster_state == InitialClusterState::Auto,
@@ -43,7 +43,7 @@ pub(crate) fn admission(config: &Config, backend: Backend, peers: Transport) -> 
         Box::pin(async move {
             let (sender, request) = admitter.token.check(body, has_certificate)?;
             let state = Some(State::Running(admitter.answer(sender, &request).await));
-            Ok(JoinReply { name: admitter.backend.identity().name.clone(), state }.encode_to_vec().into())
+            Ok(JoinReply { name: admitter.handle.identity().name.clone(), state }.encode_to_vec().into())
         })
     })
 }
@@ -55,14 +55,14 @@ impl Admitter {
             Err(refusal) => (0, refusal),
         };
 
-        let (identity, reader) = (self.backend.identity(), self.backend.reader());
+        let (identity, reader) = (self.handle.identity(), self.handle.reader());
         RunningCluster {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             members: reader.members(),
             heard: self.peers.heard(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.backend.status().term == FOUNDING_TERM,
+            is_unelected: self.handle.status().term == FOUNDING_TERM,
             is_seeded: reader.seed() > EMPTY_SEED,
             admitted_id,
             refusal,
@@ -77,9 +77,9 @@ impl Admitter {
         }
 
         let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
-        self.backend.read_barrier().await.map_err(|error| error.to_string())?;
+        self.handle.read_barrier().await.map_err(|error| error.to_string())?;
 
-        let (table, cluster_level) = (self.backend.reader().membership(), self.backend.reader().feature_level());
+        let (table, cluster_level) = (self.handle.reader().membership(), self.handle.reader().feature_level());
         if FeatureLevel(request.level) < cluster_level {
             return Err(cluster_level.requirement());
         }
@@ -108,7 +108,7 @@ impl Admitter {
         }
 
         for change in table.abandoned(|id| self.answers(id)).into_iter().chain(step.changes) {
-            self.backend.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
+            self.handle.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
                 CallError::Store(Error::TooManyLearners) => {
                     "another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)".to_owned()
                 }
@@ -126,7 +126,7 @@ impl Admitter {
     }
 
     fn check_own_part(&self) -> Result<(), &'static str> {
-        let status = self.backend.status();
+        let status = self.handle.status();
         if status.leader == 0 {
             Err(
                 "it has data, but no leader: start the other members. If most of them have lost their data, see \"The majority is \
@@ -146,6 +146,6 @@ impl Admitter {
     fn answers(&self, id: u64) -> bool {
         let is_connected =
             self.peers.link(id).is_some_and(|link| link.active_since().is_some() || link.was_heard_lately());
-        id == self.backend.identity().member_id || is_connected
+        id == self.handle.identity().member_id || is_connected
     }
 }

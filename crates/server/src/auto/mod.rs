@@ -24,7 +24,7 @@ use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::{JOIN_PATH, ask};
 use quorate_net::listen::Listener;
-use quorate_net::thread::work_behind;
+use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest};
@@ -93,7 +93,7 @@ pub(crate) async fn find_place(
         never = log_wait(&census) => never,
     };
     server.stop().await;
-    crate::service::tell_status("");
+    crate::service::notify_status("");
     place
 }
 
@@ -179,7 +179,7 @@ async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Opti
     }
 
     let url = place.to_owned();
-    let listing = match work_behind("backup", move || holds_cluster(&url, cluster_id, token_hash)) {
+    let listing = match spawn_low_priority("backup", move || holds_cluster(&url, cluster_id, token_hash)) {
         Ok(listing) => listing.await.unwrap_or_else(|error| Err(error.to_string())),
         Err(error) => Err(error.to_string()),
     };
@@ -204,7 +204,7 @@ async fn log_wait(census: &Mutex<Census>) -> Place {
         let reason = census.lock().reason();
         if reason != logged || logged_at.elapsed() >= LOG_PAUSE_MAX {
             tracing::warn!(reason, "this member has no data, and waits for a place in its cluster");
-            crate::service::tell_status(&reason);
+            crate::service::notify_status(&reason);
             (logged, logged_at) = (reason, Instant::now());
         }
     }

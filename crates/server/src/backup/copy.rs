@@ -2,11 +2,11 @@
 
 use super::{Backup, unix_s};
 use quorate_backup::base;
-use quorate_backup::depot::DepotError;
 use quorate_backup::piece::Press;
 use quorate_backup::retention::{Pruned, prune};
 use quorate_backup::ship::{Now, Shipper};
-use quorate_net::thread::work_behind;
+use quorate_backup::storage::StorageError;
+use quorate_net::thread::spawn_low_priority;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::quoratepb::BackupOrder;
 use rand::rngs::StdRng;
@@ -22,7 +22,7 @@ const PRUNE_RETRY_MS: u64 = 60_000;
 /// What a piece of work came to.
 enum Done {
     Copied(Result<(), String>),
-    Pruned(Result<Pruned, DepotError>),
+    Pruned(Result<Pruned, StorageError>),
 }
 
 /// The work under way for one order, if there is any.
@@ -54,7 +54,7 @@ impl Chores {
             true => Done::Pruned(remove_old(&backup, &order)),
             false => Done::Copied(copy(&backup, &runtime, &order).map_err(|error| format!("{error:#}"))),
         };
-        match work_behind("backup-copy", work) {
+        match spawn_low_priority("backup-copy", work) {
             Ok(under_way) => self.under_way = Some(under_way),
             Err(error) => self.end(Done::Copied(Err(error.to_string())), shipper, now),
         }
@@ -86,20 +86,20 @@ impl Chores {
 }
 
 fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Result<()> {
-    let (started, depot) = (Instant::now(), open(&order.url, Purpose::Upload)?);
-    let moment = runtime.block_on(backup.backend.moment())?;
+    let (started, storage) = (Instant::now(), open(&order.url, Purpose::Upload)?);
+    let moment = runtime.block_on(backup.handle.moment())?;
     let press = &mut Press { key: backup.member.key.clone(), random: rand::make_rng::<StdRng>() };
-    let bytes = base::write(&depot, order, backup.member.cluster_id, &moment, unix_s(&backup.backend), press)?;
+    let bytes = base::write(&storage, order, backup.member.cluster_id, &moment, unix_s(&backup.handle), press)?;
 
     let (revision, took) = (moment.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));
     tracing::info!(revision, bytes, took, "copied the store to the backup");
     Ok(())
 }
 
-fn remove_old(backup: &Backup, order: &BackupOrder) -> Result<Pruned, DepotError> {
+fn remove_old(backup: &Backup, order: &BackupOrder) -> Result<Pruned, StorageError> {
     // Clocks that were set forward by mistake would make everything look old.
-    let is_in_doubt = backup.backend.cluster_clock().is_in_doubt(Instant::now());
-    let pruned = prune(&open(&order.url, Purpose::Upload)?, order, (!is_in_doubt).then(|| unix_s(&backup.backend)))?;
+    let is_in_doubt = backup.handle.cluster_clock().is_in_doubt(Instant::now());
+    let pruned = prune(&open(&order.url, Purpose::Upload)?, order, (!is_in_doubt).then(|| unix_s(&backup.handle)))?;
     if pruned.objects > 0 {
         tracing::info!(objects = pruned.objects, "removed what need not be kept any more from the backup");
     }

@@ -14,11 +14,11 @@ use quorate_backup::health::Health;
 use quorate_backup::key::Key;
 use quorate_backup::ship::{End, Member};
 use quorate_datadir::layout::Folders;
-use quorate_member::Backend;
 use quorate_member::LogHold;
+use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::beat;
-use quorate_net::thread::work_behind;
+use quorate_net::thread::spawn_low_priority;
 use quorate_proto::quoratepb::BackupManifest;
 use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
@@ -62,9 +62,9 @@ impl BackupSettings {
 
 /// Whether a place has a copy of a cluster's store. An order without a manifest may be any cluster's.
 pub(crate) fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Result<bool, String> {
-    let depot = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
+    let storage = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
         .map_err(|error| error.to_string())?;
-    let runs = quorate_backup::catalog::survey(&depot).map_err(|error| error.to_string())?;
+    let runs = quorate_backup::catalog::survey(&storage).map_err(|error| error.to_string())?;
 
     let is_own =
         |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
@@ -81,7 +81,7 @@ pub(crate) fn home(data_dir: &Path, urls: &[&[String]]) -> u64 {
 
 /// A member's part.
 pub(crate) struct Backup {
-    backend: Backend,
+    handle: MemberHandle,
     peers: Transport,
     folders: Folders,
     settings: BackupSettings,
@@ -99,7 +99,7 @@ pub(crate) struct Backup {
 
 impl Backup {
     pub(crate) fn new(
-        backend: Backend,
+        handle: MemberHandle,
         peers: Transport,
         folders: Folders,
         settings: BackupSettings,
@@ -108,7 +108,7 @@ impl Backup {
     ) -> Arc<Self> {
         let (begins_anew, look_now) = (AtomicBool::new(begins_anew), Notify::new());
         let (uploading, bell, confirmed) = (Arc::default(), Bell::default(), parking_lot::Mutex::default());
-        Arc::new(Self { backend, peers, folders, settings, member, begins_anew, look_now, uploading, bell, confirmed })
+        Arc::new(Self { handle, peers, folders, settings, member, begins_anew, look_now, uploading, bell, confirmed })
     }
 
     /// Sees to the backup for as long as the member runs.
@@ -116,7 +116,7 @@ impl Backup {
         tokio::spawn(order::follow_settings(self.clone()));
         let (mut held, mut tried) = ((0, 0), 0);
         loop {
-            let view = self.backend.reader().backup();
+            let view = self.handle.reader().backup();
             let wanted = wanted_log(&view, self.settings.hold_bytes, free_bytes(&self.folders.wal_folder()));
             // What is free changes all the time: only less of it matters at once.
             if wanted.0 != held.0 || wanted.1 < held.1 {
@@ -139,7 +139,7 @@ impl Backup {
 
     /// Starts the thread if a backup runs. It ends by itself when there is none any more.
     fn keep_uploading(self: &Arc<Self>) {
-        if self.backend.reader().backup().running().is_none() || self.begins_anew.load(Relaxed) {
+        if self.handle.reader().backup().running().is_none() || self.begins_anew.load(Relaxed) {
             return;
         }
         let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };
@@ -148,7 +148,7 @@ impl Backup {
             upload::run(&backup, &runtime);
             drop(uploading);
         };
-        if let Err(error) = work_behind("backup", work) {
+        if let Err(error) = spawn_low_priority("backup", work) {
             tracing::warn!(error = error.to_string(), "cannot start the thread for the backup");
         }
     }
@@ -160,11 +160,11 @@ impl Backup {
 
     /// Has a quorum confirm that this member has every change so far, if a backup runs.
     pub(crate) async fn confirm(&self) {
-        if self.backend.status().leader == 0 || self.backend.reader().backup().running().is_none() {
+        if self.handle.status().leader == 0 || self.handle.reader().backup().running().is_none() {
             return;
         }
-        let asked = (Instant::now(), unix_s(&self.backend));
-        if let Ok(Ok(())) = tokio::time::timeout(CONFIRMATION_WAIT, self.backend.read_barrier()).await {
+        let asked = (Instant::now(), unix_s(&self.handle));
+        if let Ok(Ok(())) = tokio::time::timeout(CONFIRMATION_WAIT, self.handle.read_barrier()).await {
             *self.confirmed.lock() = Some(asked);
         }
     }
@@ -172,7 +172,7 @@ impl Backup {
     /// See [`quorate_backup::ship::Now::stale_since_s`].
     fn stale_since_s(&self) -> Option<i64> {
         match *self.confirmed.lock() {
-            _ if self.backend.status().is_newest => None,
+            _ if self.handle.status().is_newest => None,
             Some((at, _)) if at.elapsed() < CONFIRMATION_WAIT => None,
             confirmed => Some(confirmed.map_or(0, |(_, unix_s)| unix_s)),
         }
@@ -180,7 +180,7 @@ impl Backup {
 
     /// Uploads what this member has applied. It is called when the member has parted from its clients.
     pub(crate) async fn finish(self: &Arc<Self>) {
-        self.bell.ring(if self.backend.status().sole_voter { End::Cluster } else { End::Member });
+        self.bell.ring(if self.handle.status().sole_voter { End::Cluster } else { End::Member });
         self.keep_uploading();
         match tokio::time::timeout(LAST_UPLOAD_WAIT, self.uploading.clone().lock_owned()).await {
             // No further thread begins.
@@ -191,14 +191,14 @@ impl Backup {
 }
 
 /// The time of day, s since 1970.
-pub(crate) fn unix_s(backend: &Backend) -> i64 {
-    backend.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
+pub(crate) fn unix_s(handle: &MemberHandle) -> i64 {
+    handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
 }
 
 /// Whether the backup is safe, as far as this member knows.
-pub(crate) fn health(backend: &Backend, view: &BackupView) -> Health {
-    let members = backend.reader().members();
-    Health::of(view, unix_s(backend), |id| {
+pub(crate) fn health(handle: &MemberHandle, view: &BackupView) -> Health {
+    let members = handle.reader().members();
+    Health::of(view, unix_s(handle), |id| {
         members.iter().find(|member| member.id == id).map(|member| member.name.clone())
     })
 }

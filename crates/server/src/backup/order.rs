@@ -37,7 +37,7 @@ pub(crate) type Wanted = (BackupOrder, Option<String>);
 
 /// The newest order and its mark. The order names its lineage, or none if that may be another cluster's.
 fn current(backup: &Backup) -> (BackupOrder, BackupMark) {
-    let state = backup.backend.reader().backup().state;
+    let state = backup.handle.reader().backup().state;
     let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
     let is_own = !is_contested(&mark) && !backup.begins_anew.load(Relaxed);
     (BackupOrder { lineage: if is_own { names::lineage(&order) } else { 0 }, ..order }, mark)
@@ -62,7 +62,7 @@ fn with_key(order: BackupOrder, key_id: u64) -> BackupOrder {
 
 async fn require_level(backup: &Backup) -> Result<(), CallError> {
     let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
-    require_feature_level(&backup.backend, &backup.peers, needed).await
+    require_feature_level(&backup.handle, &backup.peers, needed).await
 }
 
 /// The order for `ctl backup start`. With the same place and key, the running one goes on.
@@ -83,7 +83,7 @@ pub(crate) async fn start(backup: &Backup, request: BackupRequest) -> Result<Wan
         return Ok((last, None));
     }
 
-    let next = successor(&last, &url, unix_s(&backup.backend));
+    let next = successor(&last, &url, unix_s(&backup.handle));
     let outcome = trial::conduct(backup, &url, names::folder(if may_go_on { &last } else { &next })).await;
     let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
     let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
@@ -159,7 +159,7 @@ fn common_key(outcome: &Outcome) -> Result<u64, String> {
 /// The order for `ctl backup stop`, once the changes so far are uploaded.
 pub(crate) async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
     require_level(backup).await.map_err(Refusal::Call)?;
-    let (reader, deadline) = (backup.backend.reader(), Instant::now() + LAST_UPLOAD_WAIT);
+    let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_WAIT);
     let index = reader.boundary().index;
     let lack = loop {
         let view = reader.backup();
@@ -201,7 +201,7 @@ async fn find_end(order: &BackupOrder, index: u64) -> Result<(), String> {
 pub(super) async fn follow_settings(backup: Arc<Backup>) {
     let mut logged = String::new();
     while !backup.settings.to.is_empty() || backup.begins_anew.load(Relaxed) {
-        if backup.backend.is_leader() && backup.backend.read_barrier().await.is_ok() {
+        if backup.handle.is_leader() && backup.handle.read_barrier().await.is_ok() {
             match follow_once(&backup).await.map_err(|error| error.to_string()) {
                 Ok(()) => {
                     backup.begins_anew.store(false, Relaxed);
@@ -223,7 +223,7 @@ async fn follow_once(backup: &Backup) -> Result<(), CallError> {
     let is_new_flag = !flag_url.is_empty() && *flag_url != last.flag_url;
     let is_moving = is_new_flag && *flag_url != last.url;
     let needs_order = is_moving || backup.begins_anew.load(Relaxed) && last.run != 0;
-    let has_level = backup.backend.reader().backup().has_tokens;
+    let has_level = backup.handle.reader().backup().has_tokens;
     let is_noted = is_new_flag && has_level || backup.begins_anew.load(Relaxed) && !last.url.is_empty();
     if !needs_order && !is_noted {
         return Ok(());
@@ -234,7 +234,7 @@ async fn follow_once(backup: &Backup) -> Result<(), CallError> {
     if needs_order {
         let url = if is_moving { flag_url } else { &last.url };
         tracing::info!(url = url.as_str(), "starting a continuous backup");
-        order = successor(&last, url, unix_s(&backup.backend));
+        order = successor(&last, url, unix_s(&backup.handle));
 
         // A place that does not work gets its order all the same, so that status and metrics show why.
         let outcome = trial::conduct(backup, url, names::folder(&order)).await.unwrap_or_default();
@@ -251,7 +251,7 @@ async fn follow_once(backup: &Backup) -> Result<(), CallError> {
 
     // A client's order that came meanwhile stands.
     if current(backup).0 == last {
-        backup.backend.propose(None, Operation::BackupOrder(Box::new(order))).await?;
+        backup.handle.propose(None, Operation::BackupOrder(Box::new(order))).await?;
     }
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Has every member try a place, through the log. [`quorate_backup::trial`] says what each does there.
 
 use super::{Backup, unix_s};
-use quorate_backup::depot::{Depot, DepotError};
 use quorate_backup::key::id_of;
 use quorate_backup::ship::shortened;
+use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_backup::trial;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
@@ -38,7 +38,7 @@ pub(super) async fn conduct(backup: &Backup, url: &str, folder: String) -> Resul
 }
 
 async fn attempt(backup: &Backup, url: &str, folder: String) -> Result<Outcome, String> {
-    let (id, unix_s) = (rand::random::<u64>().max(1), unix_s(&backup.backend));
+    let (id, unix_s) = (rand::random::<u64>().max(1), unix_s(&backup.handle));
     let trial = BackupTrial { id, url: url.to_owned(), folder, unix_s, reports: Vec::new() };
     in_place(&trial, trial::begin).await?;
 
@@ -49,19 +49,19 @@ async fn attempt(backup: &Backup, url: &str, folder: String) -> Result<Outcome, 
 }
 
 async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String> {
-    let Backup { backend, peers, member: own, .. } = backup;
-    backend.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await.map_err(|error| error.to_string())?;
+    let Backup { handle, peers, member: own, .. } = backup;
+    handle.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await.map_err(|error| error.to_string())?;
     backup.look_now.notify_one();
 
     let deadline = Instant::now() + ANSWER_WAIT;
     loop {
-        let newest = backend.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
+        let newest = handle.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
         let reports = newest.ok_or(REPLACED)?.reports;
         let report_of = |member: &Member| reports.iter().find(|report| report.member == member.id).cloned();
         let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
 
         // A member that was added and has never run has nothing to prove.
-        let mut members = backend.reader().members();
+        let mut members = handle.reader().members();
         members.retain(|member| is_connected(member) || !member.client_ur_ls.is_empty());
         if Instant::now() >= deadline
             || members.iter().all(|member| report_of(member).is_some() || !is_connected(member))
@@ -74,31 +74,31 @@ async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String
 
 /// Tries the place, and reports.
 pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
-    let (backend, member) = (&backup.backend, backup.member.id);
+    let (handle, member) = (&backup.handle, backup.member.id);
     let has_reported = trial.reports.iter().any(|report| report.member == member);
-    if has_reported || unix_s(backend) - trial.unix_s > AGE_S_MAX {
+    if has_reported || unix_s(handle) - trial.unix_s > AGE_S_MAX {
         return;
     }
 
-    let problem = in_place(&trial, move |depot, trial| trial::take_part(depot, trial, member)).await.err();
+    let problem = in_place(&trial, move |storage, trial| trial::take_part(storage, trial, member)).await.err();
     let (problem, key_id) = (problem.unwrap_or_default(), id_of(backup.member.key.as_ref()));
     let report = BackupReport {
         subject: trial.id,
         member,
-        unix_s: unix_s(backend),
+        unix_s: unix_s(handle),
         problem,
         key_id,
         home: backup.member.home,
         ..BackupReport::default()
     };
     // The member that asked takes silence for a failure.
-    let _ = backend.propose(None, Operation::BackupReport(Box::new(report))).await;
+    let _ = handle.propose(None, Operation::BackupReport(Box::new(report))).await;
 }
 
 /// Does something in the trial's place, on a thread that may wait.
 async fn in_place(
     trial: &BackupTrial,
-    work: impl FnOnce(&dyn Depot, &BackupTrial) -> Result<(), DepotError> + Send + 'static,
+    work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), StorageError> + Send + 'static,
 ) -> Result<(), String> {
     let trial = trial.clone();
     let done = tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await;

@@ -4,8 +4,8 @@ use super::copy::Chores;
 use super::{Backup, unix_s};
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use quorate_backup::depot::{Depot, DepotError, Listed, Part, Upload};
 use quorate_backup::ship::{End, Now, Shipper, Turn};
+use quorate_backup::storage::{Listed, ObjectStorage, Part, StorageError, Upload};
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose, open};
@@ -40,40 +40,40 @@ impl Bell {
 }
 
 /// Stands for a place that cannot be opened: whoever wants to write there hears why.
-struct Closed(DepotError);
+struct Closed(StorageError);
 
-impl Depot for Closed {
-    fn put(&self, _: &str, _: Bytes) -> Result<(), DepotError> {
+impl ObjectStorage for Closed {
+    fn put(&self, _: &str, _: Bytes) -> Result<(), StorageError> {
         Err(self.0.clone())
     }
 
-    fn begin(&self, _: &str) -> Result<Box<dyn Upload + '_>, DepotError> {
+    fn begin(&self, _: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
         Err(self.0.clone())
     }
 
-    fn get(&self, _: &str) -> Result<Option<Bytes>, DepotError> {
+    fn get(&self, _: &str) -> Result<Option<Bytes>, StorageError> {
         Err(self.0.clone())
     }
 
-    fn list(&self, _: &str) -> Result<Vec<Listed>, DepotError> {
+    fn list(&self, _: &str) -> Result<Vec<Listed>, StorageError> {
         Err(self.0.clone())
     }
 
-    fn read<'a>(&'a self, _: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a> {
+    fn read<'a>(&'a self, _: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         Box::new(std::iter::once(Err(self.0.clone())))
     }
 
-    fn remove(&self, _: &[String]) -> Result<(), DepotError> {
+    fn remove(&self, _: &[String]) -> Result<(), StorageError> {
         Err(self.0.clone())
     }
 }
 
-/// The depot of a URL. One that could not be opened is tried again at each use.
-fn reopened<'a>(depot: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn Depot {
-    if depot.is_err() {
-        *depot = open(url, Purpose::Upload).map_err(Closed);
+/// The object storage of a URL. One that could not be opened is tried again at each use.
+fn reopened<'a>(storage: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn ObjectStorage {
+    if storage.is_err() {
+        *storage = open(url, Purpose::Upload).map_err(Closed);
     }
-    match depot {
+    match storage {
         Ok(objects) => objects,
         Err(closed) => closed,
     }
@@ -81,7 +81,7 @@ fn reopened<'a>(depot: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn De
 
 /// Carries orders out until there is none any more, or the member stops.
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
-    while let Some(order) = backup.backend.reader().backup().running().map(|(order, _)| order.clone()) {
+    while let Some(order) = backup.handle.reader().backup().running().map(|(order, _)| order.clone()) {
         if carry_out(backup, runtime, order) != End::Order {
             return;
         }
@@ -89,11 +89,11 @@ pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
 }
 
 fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End {
-    let (begun, url, reader) = (Instant::now(), order.url.clone(), backup.backend.reader());
+    let (begun, url, reader) = (Instant::now(), order.url.clone(), backup.handle.reader());
     let (root, name) = backup.folders.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
-    let mut depot = open(&url, Purpose::Upload).map_err(Closed);
+    let mut storage = open(&url, Purpose::Upload).map_err(Closed);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
 
     loop {
@@ -112,7 +112,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             (None, true) => continue,
             (Some(end), false) => {
                 let reason = if shipper.is_wanted(&view) { end } else { End::Order };
-                if let Err(error) = shipper.finish(reason, now, &view, reopened(&mut depot, &url)) {
+                if let Err(error) = shipper.finish(reason, now, &view, reopened(&mut storage, &url)) {
                     tracing::warn!(error, "cannot upload the last changes to the backup");
                 }
                 return end;
@@ -120,13 +120,13 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             (None, false) => {}
         }
 
-        tell(backup.member.id, told.as_ref(), &mark);
+        log_change(backup.member.id, told.as_ref(), &mark);
         told = Some(mark);
-        let Turn { proposal, is_behind } = shipper.turn(now, &view, reopened(&mut depot, &url));
+        let Turn { proposal, is_behind } = shipper.turn(now, &view, reopened(&mut storage, &url));
         if let Some(operation) = proposal {
             // One that gets lost is followed by another.
-            let backend = backup.backend.clone();
-            runtime.spawn(async move { backend.propose(None, operation).await });
+            let handle = backup.handle.clone();
+            runtime.spawn(async move { handle.propose(None, operation).await });
         }
         chores.tend(backup, runtime, &mut shipper, now);
         if is_behind {
@@ -136,13 +136,12 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 }
 
 fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
-    let (own_id, leader, members) =
-        (backup.member.id, backup.backend.status().leader, backup.backend.reader().members());
+    let (own_id, leader, members) = (backup.member.id, backup.handle.status().leader, backup.handle.reader().members());
     let place = |id: u64| (id == leader, id);
     let is_there = members.iter().any(|member| member.id == mark.member);
     Now {
         ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
-        unix_s: unix_s(&backup.backend),
+        unix_s: unix_s(&backup.handle),
         stale_since_s: backup.stale_since_s(),
         rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
         is_alone: members.len() == 1,
@@ -151,7 +150,7 @@ fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
 }
 
 /// Logs how a mark differs from the one before.
-fn tell(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
+fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
     let member = format!("{:x}", mark.member);
     if before.is_none_or(|before| before.member != mark.member) && mark.member == own_id {
         tracing::info!(index = mark.index, "this member uploads the backup from here on");

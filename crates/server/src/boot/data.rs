@@ -21,7 +21,7 @@ use quorate_store::auth::Act;
 use quorate_store::error::DiskError;
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::persist::Home;
+use quorate_store::storage::persist::StoreFolder;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
 use std::fs::File;
@@ -43,7 +43,7 @@ pub(super) fn folders(config: &Config) -> Folders {
 
 /// The store's checkpoint, without a change to the folder. What is wrong with the store is told when it is opened for use.
 fn read_checkpoint(folders: &Folders) -> Option<Checkpoint> {
-    Home::open(Arc::new(ReadingDisk::new(folders.member())), STORE).ok()?.1
+    StoreFolder::open(Arc::new(ReadingDisk::new(folders.member())), STORE).ok()?.1
 }
 
 /// The leases of a folder on which no member has run, with the times that they had left in etcd. A later process must not use
@@ -183,7 +183,7 @@ pub(super) fn open_data(
     let wal_config = WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync, keeps_spares, mark_seed: rand::random() };
     let in_wal_root = || format!("in {}", wal_root.display());
     let position = store.position();
-    let opened = Wal::open_behind(wal_disk, &wal_name, wal_config, identity, position.applied_index);
+    let opened = Wal::open_for_store(wal_disk, &wal_name, wal_config, identity, position.applied_index);
     let (mut wal, mut recovered, damage) = opened.with_context(in_wal_root)?;
     if let Some(DiskError::Corrupt { path, what, .. }) = damage {
         tracing::warn!(
@@ -204,7 +204,7 @@ pub(super) fn open_data(
     if config.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
     }
-    let incarnation = wal.begin_life().with_context(in_wal_root)?;
+    let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the room more than followers that lag, who get a snapshot then.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
@@ -239,13 +239,13 @@ impl Data {
         let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
-        tell_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
+        log_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
         Ok(storage)
     }
 }
 
 /// What `--bootstrap-defrag-threshold-megabytes` comes to: free space is given back by itself.
-fn tell_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
+fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
     if threshold_megabytes > 0 {
         tracing::info!(
             "current-db-size-bytes" = stats.disk_bytes,

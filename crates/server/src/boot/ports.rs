@@ -6,7 +6,7 @@ use crate::auto;
 use crate::config::Config;
 use crate::http::watching;
 use crate::port::accept_clients;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use anyhow::Context;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
 use quorate_go_compat::urls::Address;
@@ -134,12 +134,12 @@ impl Listeners {
         self,
         config: &Config,
         member: &RunningMember,
-        surface: &Arc<ClientSurface>,
+        server: &Arc<ServerState>,
         readiness: &watch::Receiver<bool>,
         stopped: &watch::Receiver<bool>,
     ) -> Clients {
         let services = peer::Services {
-            promotion: promotion(surface.gate.clone(), surface.loads.unattributed(), stopped.clone()),
+            promotion: promotion(server.gate.clone(), server.loads.unattributed(), stopped.clone()),
             admission: auto::admission(config, member.handle().clone(), member.peers().clone()),
         };
         for listener in self.peers {
@@ -149,7 +149,7 @@ impl Listeners {
 
         for listener in self.metrics {
             tracing::info!(address = listener.url(), "serving metrics");
-            tokio::spawn(watching::serve(listener, surface.clone(), stopped.clone()));
+            tokio::spawn(watching::serve(listener, server.clone(), stopped.clone()));
         }
 
         let connections_max = client_connections_max(config.connections_max, store_files_max(config.quota_bytes));
@@ -161,7 +161,7 @@ impl Listeners {
         let mut served = Vec::new();
         for (listener, traffic) in of_grpc.chain(of_http) {
             served.push(Served::new(&listener, traffic));
-            let accepting = accept_clients(listener, traffic, surface.clone(), permits.clone(), stopped.clone());
+            let accepting = accept_clients(listener, traffic, server.clone(), permits.clone(), stopped.clone());
             let mut readiness = readiness.clone();
             tokio::spawn(async move {
                 if readiness.wait_for(|is_ready| *is_ready).await.is_ok() {

@@ -1,8 +1,8 @@
 //! The moment from which a member serves: it is known to its cluster by name and addresses.
 
 use crate::config::Config;
-use crate::service::tell_ready;
-use quorate_member::Backend;
+use crate::service::notify_ready;
+use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::connection::Traffic;
 use quorate_net::listen::Listener;
@@ -70,26 +70,26 @@ fn is_known(reader: &StoreReader, publish: &MemberPublish) -> bool {
 
 /// Returns when the cluster knows the member as of now. What it proposed may come to it within a snapshot, and nothing
 /// answers the proposal then.
-async fn until_known(backend: &Backend, publish: &MemberPublish) {
-    while !is_known(backend.reader(), publish)
-        || backend.read_barrier().await.is_err()
-        || !is_known(backend.reader(), publish)
+async fn until_known(handle: &MemberHandle, publish: &MemberPublish) {
+    while !is_known(handle.reader(), publish)
+        || handle.read_barrier().await.is_err()
+        || !is_known(handle.reader(), publish)
     {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
 /// Tells the cluster this member's name and addresses. It has applied everything that was committed before when this returns.
-async fn tell_cluster(backend: &Backend, publish: &MemberPublish, peers: &Transport) {
+async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &Transport) {
     loop {
         let proposed = tokio::select! {
-            proposed = backend.propose(None, Operation::MemberPublish(publish.clone())) => proposed,
-            () = until_known(backend, publish) => return,
+            proposed = handle.propose(None, Operation::MemberPublish(publish.clone())) => proposed,
+            () = until_known(handle, publish) => return,
         };
         let Err(error) = proposed else { return };
         tracing::warn!(
             error = error.to_string(),
-            "members-not-connected" = missing(backend.reader(), peers, publish.member_id),
+            "members-not-connected" = missing(handle.reader(), peers, publish.member_id),
             "failed to publish local member to cluster through raft: it is tried again until there is a leader"
         );
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -97,10 +97,10 @@ async fn tell_cluster(backend: &Backend, publish: &MemberPublish, peers: &Transp
 }
 
 /// Returns when a member that its cluster knows finds no leader for longer than an election takes.
-async fn until_left_alone(backend: &Backend, election: Duration) {
+async fn until_left_alone(handle: &MemberHandle, election: Duration) {
     loop {
         tokio::time::sleep(LEADER_WAIT_ELECTIONS * election).await;
-        if backend.status().leader == 0 && is_published(backend.reader(), backend.identity().member_id) {
+        if handle.status().leader == 0 && is_published(handle.reader(), handle.identity().member_id) {
             return;
         }
     }
@@ -112,7 +112,7 @@ async fn until_left_alone(backend: &Backend, election: Duration) {
 /// past, at revisions that may be compacted. Without a leader it serves what it has, if `rights_are_certain`: nobody must
 /// read what a quorum has forbidden.
 pub(super) async fn become_ready(
-    backend: Backend,
+    handle: MemberHandle,
     config: Config,
     served: Vec<Served>,
     greeting: Greeting,
@@ -121,20 +121,20 @@ pub(super) async fn become_ready(
     rights_are_certain: bool,
 ) {
     let publish = MemberPublish {
-        member_id: backend.identity().member_id,
+        member_id: handle.identity().member_id,
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.clone(),
     };
     {
-        let telling = tell_cluster(&backend, &publish, &peers);
+        let telling = publish_member(&handle, &publish, &peers);
         tokio::pin!(telling);
         tokio::select! {
             () = &mut telling => {}
-            () = until_left_alone(&backend, Duration::from_millis(config.election_timeout_ms)) => {
+            () = until_left_alone(&handle, Duration::from_millis(config.election_timeout_ms)) => {
                 if rights_are_certain {
                     tracing::warn!("there is no leader: clients are served what this member has, which may be old");
                     let _ = ready.send(true);
-                    tell_ready();
+                    notify_ready();
                 } else {
                     tracing::warn!(
                         "there is no leader, and the newest part of this member's log changes users or roles: no client is served \
@@ -147,7 +147,7 @@ pub(super) async fn become_ready(
     }
     // Nobody waits where there are no clients' addresses.
     let _ = ready.send(true);
-    let identity = backend.identity();
+    let identity = handle.identity();
     tracing::info!(
         "local-member-id" = format!("{:x}", identity.member_id),
         "local-member-attributes" = format!("{{Name:{} ClientURLs:[{}]}}", config.name, publish.client_urls.join(" ")),
@@ -155,7 +155,7 @@ pub(super) async fn become_ready(
         "published local member to cluster through raft"
     );
     tracing::info!("ready to serve client requests");
-    tell_ready();
+    notify_ready();
     for Served { address, traffic, insecurely, securely, .. } in &served {
         if *insecurely {
             tracing::info!(

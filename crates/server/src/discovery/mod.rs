@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
 /// How long one question for the next member is left open.
-const WAIT_PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Members at the most.
 const SIZE_MAX: usize = 1_000;
 

@@ -3,7 +3,7 @@
 //! Owns the protocol, which is that of etcd's members: `_config/size` below the token's place says how many there are;
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
-use super::{Pauses, Registered, SIZE_MAX, WAIT_PATIENCE, own_entry, parse_size, settled};
+use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, own_entry, parse_size, settled};
 use crate::config::{Config, RegistrySettings};
 use crate::remote::{Remote, RemoteSettings};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -163,7 +163,7 @@ impl Registry<'_> {
             }
             Ok::<(), Status>(())
         };
-        if let Ok(Err(status)) = timeout(WAIT_PATIENCE, waiting).await {
+        if let Ok(Err(status)) = timeout(WAIT_TIMEOUT, waiting).await {
             Pauses::default().pause(&status.message).await;
         }
     }

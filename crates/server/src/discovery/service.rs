@@ -3,7 +3,7 @@
 //! Owns the protocol: `_config/size` below the URL says how many there are; each puts a key of its id, with its name and
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
-use super::{Pauses, RETRY_PAUSE, Registered, WAIT_PATIENCE, own_entry, parse_size, settled};
+use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, own_entry, parse_size, settled};
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the service may take to answer.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Registers this member and waits for the others; all of them by name, each with its sorted peer URLs.
 pub(super) async fn join(
@@ -68,7 +68,7 @@ fn parse_service(url: &str) -> anyhow::Result<ServiceUrl> {
     Ok(ServiceUrl { address, path: path.trim_end_matches('/').to_owned() })
 }
 
-struct Answer {
+struct ServiceResponse {
     /// Whether an earlier try may have been heard.
     is_repeated: bool,
     status: StatusCode,
@@ -129,13 +129,13 @@ impl Service<'_> {
     async fn wait_for_change(&self, index: u64) {
         let path = format!("{}?wait=true&recursive=true&waitIndex={}", self.at.path, index + 1);
         let request = Request::get(path).body(Full::default()).expect("checked when it was read");
-        if ask(&self.at.address, request, self.dialer, WAIT_PATIENCE).await.is_err() {
+        if ask(&self.at.address, request, self.dialer, WAIT_TIMEOUT).await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Asks until there is an answer: the service may start later than its members.
-    async fn ask(&self, method: Method, below: &str, form: Option<String>) -> Answer {
+    async fn ask(&self, method: Method, below: &str, form: Option<String>) -> ServiceResponse {
         let mut pauses = Pauses::default();
         let mut is_repeated = false;
         loop {
@@ -145,11 +145,16 @@ impl Service<'_> {
                 .header(http::header::CONTENT_TYPE, "application/x-www-form-urlencoded")
                 .body(Full::new(Bytes::from(form.clone().unwrap_or_default())))
                 .expect("checked when it was read");
-            let reason = match ask(&self.at.address, request, self.dialer, ANSWER_PATIENCE).await {
+            let reason = match ask(&self.at.address, request, self.dialer, ANSWER_TIMEOUT).await {
                 Ok(answer) if !answer.status.is_server_error() => {
                     let index = answer.headers.get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
                     let body = serde_json::from_slice(&answer.body).unwrap_or_default();
-                    return Answer { is_repeated, status: answer.status, index: index.unwrap_or_default(), body };
+                    return ServiceResponse {
+                        is_repeated,
+                        status: answer.status,
+                        index: index.unwrap_or_default(),
+                        body,
+                    };
                 }
                 Ok(answer) => format!("it answers {}", answer.status),
                 Err(error) => error.to_string(),

@@ -7,7 +7,7 @@
 use super::method_not_allowed;
 use super::path::redirect;
 use crate::request::{Freshness, Origin, Request, Stopping};
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -84,7 +84,7 @@ fn source_hash(element: &str) -> String {
 /// Answers a request for the page, or for what it needs. `None`: it is for another page, or the gateway is off, without which
 /// this one has nothing to show.
 pub(super) fn answer(
-    surface: &ClientSurface,
+    server: &ServerState,
     method: &Method,
     headers: &HeaderMap,
     path: &str,
@@ -92,7 +92,7 @@ pub(super) fn answer(
     // Somebody who typed the address. Programs hear that there is no page, as from etcd.
     let is_browser = || headers.get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"));
     match path {
-        _ if !surface.http.gateway => None,
+        _ if !server.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
         PATH | HISTORY_PATH if !matches!(*method, Method::GET | Method::HEAD) => Some(method_not_allowed(Some("GET"))),
         PATH => Some(page()),
@@ -102,19 +102,19 @@ pub(super) fn answer(
 
 /// Answers a request for the member's measurements; `None`: it is another request. They need the same right as its status.
 pub(super) fn history<'a, B>(
-    surface: &'a ClientSurface,
+    server: &'a ServerState,
     origin: Origin,
     asked: &http::Request<B>,
     path: &str,
     stopping: Stopping,
 ) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
-    if path != HISTORY_PATH || !surface.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
+    if path != HISTORY_PATH || !server.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
         return None;
     }
-    let request = Request::new(&surface.gate, origin, asked.headers(), false, stopping);
+    let request = Request::new(&server.gate, origin, asked.headers(), false, stopping);
     Some(async move {
         match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
-            Ok(_) => content(JSON, surface.metrics.history.text()),
+            Ok(_) => content(JSON, server.metrics.history.text()),
             Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
         }
     })

@@ -3,7 +3,7 @@
 //! The invariant: no page shows a key, a value, a password or the command line.
 
 use crate::process;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use http::Response;
 use http::header::HeaderValue;
 use quorate_net::grpc::body::ReplyBody;
@@ -16,20 +16,20 @@ use std::fmt::Write;
 const JSON: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
 
 /// Answers a path below `/debug`; `None`: there is no such page.
-pub(super) fn answer(surface: &ClientSurface, path: &str) -> Option<Response<ReplyBody>> {
-    let pages = surface.debug_pages;
+pub(super) fn answer(server: &ServerState, path: &str) -> Option<Response<ReplyBody>> {
+    let pages = server.debug_pages;
     match path {
-        "/debug/vars" => Some(content(JSON, variables(surface))),
-        "/debug/requests" if pages.requests => Some(content(HTML, requests(surface))),
+        "/debug/vars" => Some(content(JSON, variables(server))),
+        "/debug/requests" if pages.requests => Some(content(HTML, requests(server))),
         "/debug/events" if pages.requests => Some(content(HTML, "<html><body>No events are kept.</body></html>\n")),
         _ => None,
     }
 }
 
 /// The text of `/debug/vars`, one variable a line. The command line is left out: it may hold secrets.
-fn variables(surface: &ClientSurface) -> String {
+fn variables(server: &ServerState) -> String {
     let figures = process::figures();
-    let status = surface.backend.status();
+    let status = server.handle.status();
     let state = match status.leader {
         leader if leader == status.id => "StateLeader",
         _ => "StateFollower",
@@ -37,10 +37,10 @@ fn variables(surface: &ClientSurface) -> String {
     let raft = json!({
         "id": format!("{:x}", status.id),
         "term": status.term,
-        "commit": surface.backend.commit_index(),
+        "commit": server.handle.commit_index(),
         "lead": format!("{:x}", status.leader),
         "raftState": state,
-        "applied": surface.backend.reader().applied_index(),
+        "applied": server.handle.reader().applied_index(),
     });
     let memory = json!({ "Sys": figures.virtual_bytes, "HeapSys": figures.resident_bytes });
     format!(
@@ -50,12 +50,12 @@ fn variables(surface: &ClientSurface) -> String {
 }
 
 /// Calls under way and done, by method.
-fn requests(surface: &ClientSurface) -> String {
+fn requests(server: &ServerState) -> String {
     let mut page = "<html><head><title>/debug/requests</title></head><body>\n<table>\n<tr><th>Method</th><th>Under \
                     way</th><th>OK</th><th>Failed</th></tr>\n"
         .to_owned();
     for &method in Method::ALL {
-        let counters = surface.metrics.method(method);
+        let counters = server.metrics.method(method);
         let handled: u64 = counters.handled.iter().map(|counter| counter.get()).sum();
         let succeeded = counters.handled[Code::Ok as usize].get();
         let under_way = counters.started.get().saturating_sub(handled);

@@ -2,7 +2,7 @@
 
 use crate::api::maintenance::alarm_text;
 use crate::http::parameters;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use quorate_member::CallError;
@@ -18,15 +18,15 @@ use std::fmt::Write;
 const HEALTH_KEY: &[u8] = b"health";
 
 /// `/health`.
-pub(super) async fn health(surface: &ClientSurface, query: &str) -> Response<ReplyBody> {
+pub(super) async fn health(server: &ServerState, query: &str) -> Response<ReplyBody> {
     let serializable = parameters(query, "serializable").next() == Some("true");
-    match unhealthy(surface, serializable, &excluded(query)).await {
+    match unhealthy(server, serializable, &excluded(query)).await {
         None => {
-            surface.metrics.counts.health_successes.increment();
+            server.metrics.counts.health_successes.increment();
             content(TEXT, health_text(None))
         }
         Some(reason) => {
-            surface.metrics.counts.health_failures.increment();
+            server.metrics.counts.health_failures.increment();
             let output = health_text(Some(&reason));
             tracing::warn!(output, "status-code" = 503_u64, "/health error");
             refusal(StatusCode::SERVICE_UNAVAILABLE, output + "\n")
@@ -44,8 +44,8 @@ fn excluded(query: &str) -> Vec<&str> {
     parameters(query, "exclude").collect()
 }
 
-async fn unhealthy(surface: &ClientSurface, serializable: bool, excluded: &[&str]) -> Option<String> {
-    for alarm in concerning(surface) {
+async fn unhealthy(server: &ServerState, serializable: bool, excluded: &[&str]) -> Option<String> {
+    for alarm in concerning(server) {
         let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         if !excluded.contains(&name) {
             tracing::warn!(alarm = alarm_text(&alarm), "serving /health false due to an alarm");
@@ -57,13 +57,13 @@ async fn unhealthy(surface: &ClientSurface, serializable: bool, excluded: &[&str
         format!("RANGE ERROR:{text}")
     };
     if serializable {
-        return serializable_read(surface).err().map(failed);
+        return serializable_read(server).err().map(failed);
     }
-    if surface.backend.status().leader == 0 {
+    if server.handle.status().leader == 0 {
         tracing::warn!("serving /health false; no leader");
         return Some("RAFT NO LEADER".to_owned());
     }
-    linearizable_read(surface).await.err().map(failed)
+    linearizable_read(server).await.err().map(failed)
 }
 
 /// Which of the two checks.
@@ -106,7 +106,7 @@ impl Probe {
 
 /// `/livez`, `/readyz`, or one of their checks.
 pub(super) async fn check(
-    surface: &ClientSurface,
+    server: &ServerState,
     probe: Probe,
     only: Option<&'static str>,
     query: &str,
@@ -120,13 +120,13 @@ pub(super) async fn check(
             continue;
         }
         let result = match name {
-            SERIALIZABLE_READ => serializable_read(surface),
-            LINEARIZABLE_READ => linearizable_read(surface).await,
-            DATA_CORRUPTION => no_corruption(surface),
-            _ if surface.backend.status().is_learner => Err("not supported for learner".to_owned()),
+            SERIALIZABLE_READ => serializable_read(server),
+            LINEARIZABLE_READ => linearizable_read(server).await,
+            DATA_CORRUPTION => no_corruption(server),
+            _ if server.handle.status().is_learner => Err("not supported for learner".to_owned()),
             _ => Ok(()),
         };
-        surface.metrics.checked(probe.name(), name, result.is_ok());
+        server.metrics.checked(probe.name(), name, result.is_ok());
         results.push((name, result));
     }
     let (healthy, text) = report(&results, verbose);
@@ -160,9 +160,9 @@ fn report(results: &[(&str, Result<(), String>)], verbose: bool) -> (bool, Strin
 }
 
 /// The alarms that concern this member: all, but for those that the cluster raised over another one's data.
-fn concerning(surface: &ClientSurface) -> Vec<AlarmMember> {
-    let reader = surface.backend.reader();
-    let (own_id, own_alarms) = (surface.backend.identity().member_id, reader.own_alarms());
+fn concerning(server: &ServerState) -> Vec<AlarmMember> {
+    let reader = server.handle.reader();
+    let (own_id, own_alarms) = (server.handle.identity().member_id, reader.own_alarms());
     let corrupt = AlarmType::Corrupt as i32;
     let concerns_another = |alarm: &AlarmMember| {
         alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
@@ -175,32 +175,32 @@ fn concerning(surface: &ClientSurface) -> Vec<AlarmMember> {
     alarms
 }
 
-fn serializable_read(surface: &ClientSurface) -> Result<(), String> {
+fn serializable_read(server: &ServerState) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), limit: 1, serializable: true, ..Default::default() };
-    surface.backend.reader().range(&request).map(drop).map_err(|error| error.to_string())
+    server.handle.reader().range(&request).map(drop).map_err(|error| error.to_string())
 }
 
 /// Waits as long as etcd does, also without a leader: an election that ends in time does not make a member unhealthy. Our reads need
 /// no disk, unlike etcd's, so the check also writes.
-async fn linearizable_read(surface: &ClientSurface) -> Result<(), String> {
-    let backend = &surface.backend;
-    let leader_before = backend.status().leader;
+async fn linearizable_read(server: &ServerState) -> Result<(), String> {
+    let handle = &server.handle;
+    let leader_before = handle.status().leader;
     let mut has_read = false;
     let confirming = async {
-        let first = backend.read_barrier().await;
+        let first = handle.read_barrier().await;
         if first == Err(CallError::Refused(Refusal::NoLeader)) {
-            let _ = backend.subscribe_status().wait_for(|status| status.leader != 0).await;
-            backend.read_barrier().await?;
+            let _ = handle.subscribe_status().wait_for(|status| status.leader != 0).await;
+            handle.read_barrier().await?;
         } else {
             first?;
         }
         has_read = true;
-        backend.write_barrier().await
+        handle.write_barrier().await
     };
-    match tokio::time::timeout(backend.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
-        Ok(()) => serializable_read(surface),
+    match tokio::time::timeout(handle.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
+        Ok(()) => serializable_read(server),
         Err(error) if has_read => Err(format!("reads work, but a write failed: {}", Status::from(error).message)),
-        Err(error) => Err(read_failure(error, leader_before, backend.status().leader)),
+        Err(error) => Err(read_failure(error, leader_before, handle.status().leader)),
     }
 }
 
@@ -214,8 +214,8 @@ fn read_failure(error: CallError, leader_before: u64, leader: u64) -> String {
     Status::from(error).message.into_owned()
 }
 
-fn no_corruption(surface: &ClientSurface) -> Result<(), String> {
-    let corrupt = concerning(surface).iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
+fn no_corruption(server: &ServerState) -> Result<(), String> {
+    let corrupt = concerning(server).iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
     if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
 }
 

@@ -9,8 +9,8 @@ pub(crate) mod profiles;
 pub(crate) mod watching;
 
 use crate::gateway::{self, socket};
-use crate::request::{Door, Origin, Stopping};
-use crate::surface::ClientSurface;
+use crate::request::{ClientProtocol, Origin, Stopping};
+use crate::state::ServerState;
 use crate::{metrics_page, v2};
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
@@ -34,15 +34,15 @@ const PAGE_FACTOR: u64 = 32;
 
 /// Answers a request that is not gRPC.
 pub(crate) fn answer(
-    surface: &Arc<ClientSurface>,
+    server: &Arc<ServerState>,
     info: &ConnectionInfo,
     request: Request<Sent>,
     stopping: Stopping,
 ) -> Answering {
-    if let Some(refusal) = form::refuse(&request).or_else(|| refuse(surface, info, &request)) {
+    if let Some(refusal) = form::refuse(&request).or_else(|| refuse(server, info, &request)) {
         return Box::pin(ready(refusal));
     }
-    let opened_to = surface.http.opened_to(request.headers());
+    let opened_to = server.http.opened_to(request.headers());
     let opened = move |mut response: Response<ReplyBody>| {
         if let Some(origin) = opened_to.filter(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS) {
             quorate_net::access::open(response.headers_mut(), origin);
@@ -52,26 +52,26 @@ pub(crate) fn answer(
     if request.method() == Method::OPTIONS {
         return Box::pin(ready(opened(Response::new(ReplyBody::Empty))));
     }
-    let surface = surface.clone();
-    if surface.http.v2 && v2::is_v2(request.uri().path()) {
-        let origin = Origin::new(Door::V2, info);
-        return Box::pin(async move { opened(v2::answer(&surface.gate, origin, request, stopping).await) });
+    let server = server.clone();
+    if server.http.v2 && v2::is_v2(request.uri().path()) {
+        let origin = Origin::new(ClientProtocol::V2, info);
+        return Box::pin(async move { opened(v2::answer(&server.gate, origin, request, stopping).await) });
     }
-    let origin = Origin::new(Door::Page, info);
-    Box::pin(async move { opened(route(&surface, origin, request, stopping).await) })
+    let origin = Origin::new(ClientProtocol::Page, info);
+    Box::pin(async move { opened(route(&server, origin, request, stopping).await) })
 }
 
 /// Why a request is not answered at all, if it is not.
-fn refuse<B>(surface: &ClientSurface, info: &ConnectionInfo, request: &Request<B>) -> Option<Response<ReplyBody>> {
+fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) -> Option<Response<ReplyBody>> {
     if !info.is_encrypted {
         // With TLS, the certificate proves the name by which the server was called.
-        return surface.http.refuse_host(request);
+        return server.http.refuse_host(request);
     }
     let names_user = info.common_name.as_deref().is_some_and(|name| !name.is_empty());
     // The refusal is only a warning for clients that expect rights from the name. The dashboard asks for a password.
     let is_gateway =
         asked_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
-    let ignored = names_user && is_gateway && surface.http.gateway && surface.backend.reader().auth_enabled();
+    let ignored = names_user && is_gateway && server.http.gateway && server.handle.reader().auth_enabled();
     ignored.then(|| {
         refusal(
             StatusCode::BAD_REQUEST,
@@ -81,7 +81,7 @@ fn refuse<B>(surface: &ClientSurface, info: &ConnectionInfo, request: &Request<B
 }
 
 async fn route(
-    surface: &Arc<ClientSurface>,
+    server: &Arc<ServerState>,
     origin: Origin,
     request: Request<Sent>,
     stopping: Stopping,
@@ -90,7 +90,7 @@ async fn route(
     let path = asked_path(uri.path());
     let query = uri.query().unwrap_or("");
     let plain = path::plain(&path);
-    let gateway = surface.http.gateway;
+    let gateway = server.http.gateway;
     if request.method() == Method::CONNECT {
         return not_found();
     }
@@ -101,55 +101,68 @@ async fn route(
     if gateway && path.starts_with(routes::ROOT) {
         if socket::is_asked_for(request.headers()) {
             // No browser asks before it opens one, so a page that may not read answers is turned away.
-            if request.headers().contains_key(ORIGIN) && surface.http.opened_to(request.headers()).is_none() {
+            if request.headers().contains_key(ORIGIN) && server.http.opened_to(request.headers()).is_none() {
                 return refusal(StatusCode::FORBIDDEN, "Forbidden\n");
             }
-            return socket::open(&surface.gate, Origin { door: Door::WebSocket, ..origin }, &path, &request, stopping);
+            return socket::open(
+                &server.gate,
+                Origin { protocol: ClientProtocol::WebSocket, ..origin },
+                &path,
+                &request,
+                stopping,
+            );
         }
-        return gateway::answer(&surface.gate, Origin { door: Door::Json, ..origin }, &path, request, stopping).await;
+        return gateway::answer(
+            &server.gate,
+            Origin { protocol: ClientProtocol::Json, ..origin },
+            &path,
+            request,
+            stopping,
+        )
+        .await;
     }
 
     // The metrics take a millisecond, and anybody may ask for them.
     turns::next(origin.connection.number()).await;
-    let response = match dashboard::history(surface, origin, &request, &path, stopping) {
+    let response = match dashboard::history(server, origin, &request, &path, stopping) {
         Some(history) => history.await,
-        None => page(surface, request.method(), request.headers(), &path, query).await,
+        None => page(server, request.method(), request.headers(), &path, query).await,
     };
     turns::made(PAGE_FACTOR * response.body().size_hint().lower());
     response
 }
 
 async fn page(
-    surface: &ClientSurface,
+    server: &ServerState,
     method: &Method,
     headers: &HeaderMap,
     path: &str,
     query: &str,
 ) -> Response<ReplyBody> {
-    let found = match answer_watching(surface, method, headers, path, query).await {
+    let found = match answer_watching(server, method, headers, path, query).await {
         Some(response) => Some(response),
         None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => {
             Some(method_not_allowed(Some("GET")))
         }
-        None if path == "/version" => Some(content(JSON, version_text(&surface.backend.reader().cluster_version()))),
-        None if surface.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
+        None if path == "/version" => Some(content(JSON, version_text(&server.handle.reader().cluster_version()))),
+        None if server.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
             Some(Box::pin(profiles::answer(path, query)).await)
         }
-        None => debug::answer(surface, path).or_else(|| dashboard::answer(surface, method, headers, path)),
+        None => debug::answer(server, path).or_else(|| dashboard::answer(server, method, headers, path)),
     };
     found.unwrap_or_else(not_found)
 }
 
 /// Metrics and health, which `--listen-metrics-urls` serves as well; `None`: another page.
 async fn answer_watching(
-    surface: &ClientSurface,
+    server: &ServerState,
     method: &Method,
     headers: &HeaderMap,
     path: &str,
     query: &str,
 ) -> Option<Response<ReplyBody>> {
     if path == "/metrics" {
-        return Some(metrics_page(headers, metrics_page::page(surface)));
+        return Some(metrics_page(headers, metrics_page::page(server)));
     }
     let probe = health::Probe::find(path);
     if probe.is_none() && path != "/health" {
@@ -160,8 +173,8 @@ async fn answer_watching(
             tracing::warn!(path, "status-code" = 405_u64, "Health request error");
             method_not_allowed(Some("GET"))
         }
-        None => health::health(surface, query).await,
-        Some((probe, only)) => health::check(surface, probe, only, query).await,
+        None => health::health(server, query).await,
+        Some((probe, only)) => health::check(server, probe, only, query).await,
     })
 }
 

@@ -8,7 +8,7 @@ use http::header::HeaderValue;
 use http::{Response, StatusCode};
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::reply::{HTML, TEXT, content, refusal};
-use quorate_net::thread::work_behind;
+use quorate_net::thread::spawn_low_priority;
 use quorate_profile::heap::{self, Shown};
 use quorate_profile::{Profile, cpu};
 use std::fmt::{Display, Write};
@@ -110,7 +110,7 @@ async fn written(
     let busy = |_| (StatusCode::TOO_MANY_REQUESTS, "Too many profiles are being taken. Try again later.".to_owned());
     let permit = ROOM.try_acquire().map_err(busy)?;
     let profile = taking.await?;
-    let writing = work_behind("profile", move || {
+    let writing = spawn_low_priority("profile", move || {
         let _permit = permit;
         if as_text { content(TEXT, profile.to_text()) } else { content(BINARY, profile.to_pprof()) }
     });

@@ -3,7 +3,7 @@
 //! The invariant: however many connect here, the client port keeps its own room.
 
 use crate::http::answer_watching;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use quorate_net::client_threads::ClientThreads;
@@ -21,13 +21,13 @@ use tokio::sync::{Semaphore, watch};
 const CONNECTIONS_MAX: usize = 256;
 
 /// Serves a listener until the server stops.
-pub(crate) async fn serve(listener: Listener, surface: Arc<ClientSurface>, stopped: watch::Receiver<bool>) {
+pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped: watch::Receiver<bool>) {
     let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let (stopping, loads) = (stopped.clone(), Loads::new());
     let serve = move |accepted: Accepted| {
-        let (surface, loads, stopped) = (surface.clone(), loads.clone(), stopped.clone());
+        let (server, loads, stopped) = (server.clone(), loads.clone(), stopped.clone());
         async move {
-            let answer = move |request, _| answer(surface.clone(), request);
+            let answer = move |request, _| answer(server.clone(), request);
             // A broken connection is its client's own matter.
             let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
         }
@@ -35,8 +35,8 @@ pub(crate) async fn serve(listener: Listener, surface: Arc<ClientSurface>, stopp
     accept_all(listener, room, &ClientThreads::only_this(), stopping, serve).await;
 }
 
-async fn answer(surface: Arc<ClientSurface>, request: Request<Incoming>) -> Response<ReplyBody> {
+async fn answer(server: Arc<ServerState>, request: Request<Incoming>) -> Response<ReplyBody> {
     let query = request.uri().query().unwrap_or("");
-    let found = answer_watching(&surface, request.method(), request.headers(), request.uri().path(), query).await;
+    let found = answer_watching(&server, request.method(), request.headers(), request.uri().path(), query).await;
     found.unwrap_or_else(not_found)
 }

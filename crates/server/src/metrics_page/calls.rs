@@ -1,14 +1,14 @@
 //! What clients' calls came to.
 
 use super::by_success;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use quorate_net::grpc::status::Code;
 use quorate_proto::method::Method;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use quorate_telemetry::metrics::{Metrics, StreamFailure};
 
-pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
-    let metrics = &surface.metrics;
+pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
+    let metrics = &server.metrics;
     // As in etcd, which registers the first two services late, their methods appear with their first call; the third is ours.
     let is_shown = |method: Method| {
         !matches!(method.service(), "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Maintenance")
@@ -42,7 +42,7 @@ pub(super) fn grpc(out: &mut Exposition, surface: &ClientSurface) {
     )
     .show_each(all().filter_map(|(labels, counters)| Some((labels, counters.handling_seconds.as_ref()?))));
     out.gauge("etcd_debugging_auth_revision", "The current revision of auth store.")
-        .show(surface.backend.reader().auth_revision());
+        .show(server.handle.reader().auth_revision());
     let checks = metrics.health_checks.lock().clone();
     let labels = |kind: &str, name: &str| [label("name", name), label("type", kind)].join(",");
     out.gauge("etcd_server_healthcheck", "The result of each kind of healthcheck.")

@@ -1,10 +1,10 @@
 //! How long the disk takes.
 
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use quorate_telemetry::metrics::exposition::Exposition;
 
-pub(super) fn disk(out: &mut Exposition, surface: &ClientSurface) {
-    let commits = &surface.metrics.backend_commit_seconds;
+pub(super) fn disk(out: &mut Exposition, server: &ServerState) {
+    let commits = &server.metrics.backend_commit_seconds;
     out.histogram(
         "etcd_disk_backend_commit_duration_seconds",
         "The latency distributions of commit called by backend.",

@@ -10,22 +10,22 @@ mod store;
 pub(crate) use calls::method_labels;
 pub(crate) use process::{client_memory, figures};
 
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use quorate_telemetry::metrics::Histogram;
 use quorate_telemetry::metrics::exposition::Exposition;
 
 /// The text of `/metrics`.
-pub(crate) fn page(surface: &ClientSurface) -> String {
+pub(crate) fn page(server: &ServerState) -> String {
     let mut out = Exposition::default();
-    surface.metrics.show(&mut out);
-    calls::grpc(&mut out, surface);
-    store::store(&mut out, surface);
-    node::node(&mut out, surface);
-    disk::disk(&mut out, surface);
-    network::network(&mut out, surface);
-    process::process(&mut out, surface);
+    server.metrics.show(&mut out);
+    calls::grpc(&mut out, server);
+    store::store(&mut out, server);
+    node::node(&mut out, server);
+    disk::disk(&mut out, server);
+    network::network(&mut out, server);
+    process::process(&mut out, server);
     without_counterpart(&mut out);
-    surface.metrics.scrapes.increment();
+    server.metrics.scrapes.increment();
     out.finish()
 }
 

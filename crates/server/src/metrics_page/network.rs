@@ -1,19 +1,19 @@
 //! Traffic with the other members.
 
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use quorate_telemetry::metrics::{Counter, PeerCounters, Transfers};
 use std::sync::Arc;
 
-pub(super) fn network(out: &mut Exposition, surface: &ClientSurface) {
-    let metrics = &surface.metrics;
-    let own_id = surface.backend.identity().member_id;
+pub(super) fn network(out: &mut Exposition, server: &ServerState) {
+    let metrics = &server.metrics;
+    let own_id = server.handle.identity().member_id;
     let peers: Vec<_> =
         metrics.peers.lock().iter().map(|(&id, counters)| (format!("{id:x}"), counters.clone())).collect();
     let pair = |id: &str| [label("Local", format!("{own_id:x}")), label("Remote", id)].join(",");
     out.gauge("etcd_network_active_peers", "The current number of active peer connections.")
         .show_each(peers.iter().map(|(id, counters)| (pair(id), counters.active.get())));
-    let members = surface.backend.reader().members();
+    let members = server.handle.reader().members();
     out.gauge("etcd_network_known_peers", "The current number of known peers.")
         .show_each(members.iter().map(|member| (pair(&format!("{:x}", member.id)), 1u64)));
     out.counter("etcd_network_disconnected_peers_total", "The total number of disconnected peers.")

@@ -1,20 +1,20 @@
 //! What the operating system and the runtime say of the process.
 
 use crate::process as system;
-use crate::surface::ClientSurface;
-use quorate_net::load::{Loads, What};
+use crate::state::ServerState;
+use quorate_net::load::{Loads, Resource};
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 
-pub(super) fn process(out: &mut Exposition, surface: &ClientSurface) {
-    figures(out, surface.threads.tasks());
-    client_memory(out, &surface.loads);
-    counted(out, surface);
+pub(super) fn process(out: &mut Exposition, server: &ServerState) {
+    figures(out, server.threads.tasks());
+    client_memory(out, &server.loads);
+    counted(out, server);
 }
 
 /// The memory that clients make a member or proxy hold.
 pub(crate) fn client_memory(out: &mut Exposition, loads: &Loads) {
-    let kinds = [("requests", What::Requests), ("watchers", What::Watchers), ("answers", What::Answers)];
+    let kinds = [("requests", Resource::Requests), ("watchers", Resource::Watchers), ("answers", Resource::Answers)];
     out.gauge("quorate_client_memory_bytes", "Memory that is held for clients and counts against a limit.")
         .show_each(kinds.map(|(name, what)| (label("kind", name), loads.taken(what) as u64)));
 }
@@ -53,8 +53,8 @@ pub(crate) fn figures(out: &mut Exposition, tasks: usize) {
         .show_each(logging::line_counts().map(|(level, lines)| (label("level", level), lines)));
 }
 
-fn counted(out: &mut Exposition, surface: &ClientSurface) {
-    let metrics = &surface.metrics;
+fn counted(out: &mut Exposition, server: &ServerState) {
+    let metrics = &server.metrics;
     // Answers are whole or not at all: whoever reads this sees its own request among those under way.
     out.gauge("promhttp_metric_handler_requests_in_flight", "Current number of scrapes being served.").show(1u64);
     out.counter("promhttp_metric_handler_requests_total", "Total number of scrapes by HTTP status code.").show_each([
@@ -62,11 +62,11 @@ fn counted(out: &mut Exposition, surface: &ClientSurface) {
         (label("code", 500), 0),
         (label("code", 503), 0),
     ]);
-    if !surface.certificates.is_empty() {
+    if !server.certificates.is_empty() {
         out.gauge(
             "quorate_certificate_not_after_seconds",
             "When the certificate ends that this member shows to clients or peers, seconds since 1970.",
         )
-        .show_each(surface.certificates.iter().map(|(whom, tls)| (label("shown_to", whom), tls.not_after())));
+        .show_each(server.certificates.iter().map(|(whom, tls)| (label("shown_to", whom), tls.not_after())));
     }
 }

@@ -1,19 +1,19 @@
 //! What the store says of itself.
 
 use crate::api::maintenance::shown_size;
-use crate::surface::ClientSurface;
+use crate::state::ServerState;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use ring::digest::{SHA256, digest};
 
-pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
-    let stats = surface.backend.reader().stats();
-    let hub = surface.backend.reader().watch_hub();
-    let v2 = surface.backend.reader().v2_stats();
+pub(super) fn store(out: &mut Exposition, server: &ServerState) {
+    let stats = server.handle.reader().stats();
+    let hub = server.handle.reader().watch_hub();
+    let v2 = server.handle.reader().v2_stats();
     out.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.")
-        .show(surface.backend.limits().quota.shown());
+        .show(server.handle.limits().quota.shown());
     out.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.").show(stats.puts);
     out.counter("etcd_mvcc_delete_total", "Total number of deletes seen by this member.").show(stats.deletes);
     out.counter("etcd_mvcc_txn_total", "Total number of txns seen by this member.").show(stats.txns);
@@ -23,7 +23,7 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
         "quorate_cluster_feature_level",
         "The feature level that all members understand; 0 while one runs 0.2.0 or older.",
     )
-    .show(u64::from(surface.backend.reader().feature_level().0));
+    .show(u64::from(server.handle.reader().feature_level().0));
     out.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.").show(stats.leases_revoked);
     out.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases.")
         .show(stats.leases_expired);
@@ -79,11 +79,11 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
         .show(stats.put_bytes);
     out.gauge("quorate_leases", "Leases that exist.").show(stats.leases);
     out.gauge("quorate_state_digest", "Digest of the applied state, equal on all members at one applied index.")
-        .show(shown_digest(surface.backend.reader(), stats.digest));
-    let reader = surface.backend.reader();
+        .show(shown_digest(server.handle.reader(), stats.digest));
+    let reader = server.handle.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
-    let health = crate::backup::health(&surface.backend, &backup);
+    let health = crate::backup::health(&server.handle, &backup);
     out.gauge("quorate_backup_running", "1 while the cluster is backed up continuously.")
         .show(u64::from(mark.is_some()));
     out.gauge("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.")
@@ -95,8 +95,8 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
     out.gauge("quorate_quarantined", "1 while this member serves nobody because its data is not to be trusted.")
         .show(u64::from(reader.is_quarantined()));
     out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")
-        .show(u64::from(surface.backend.limits().quota.is_warned(stats.live_bytes)));
-    let alarms = surface.backend.reader().alarms().into_iter().map(|alarm| {
+        .show(u64::from(server.handle.limits().quota.is_warned(stats.live_bytes)));
+    let alarms = server.handle.reader().alarms().into_iter().map(|alarm| {
         let name = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
         ([label("alarm_type", name), label("server_id", format!("{:x}", alarm.member_id))].join(","), 1u64)
     });
@@ -109,7 +109,7 @@ pub(super) fn store(out: &mut Exposition, surface: &ClientSurface) {
         "quorate_compaction_pending",
         "1 while the space of a compaction is still being won back in the background.",
     )
-    .show(u64::from(reader.compacted_revision() < reader.compact_revision()));
+    .show(u64::from(reader.pruned_revision() < reader.compact_revision()));
     out.counter("etcd_debugging_mvcc_db_compaction_keys_total", "Total number of db keys compacted.")
         .show(stats.versions_compacted);
 }

@@ -12,17 +12,17 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 /// How long an endpoint may take to show its certificate.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An endpoint of a domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct Discovered {
     pub(super) is_encrypted: bool,
     /// Its target has no dot at the end.
     pub(super) record: Srv,
 }
 
-impl Found {
+impl Discovered {
     pub(super) fn address(&self) -> Address {
         let scheme = if self.is_encrypted { "https" } else { "http" };
         Address { scheme: scheme.to_owned(), host: self.record.target.clone(), port: self.record.port }
@@ -31,7 +31,7 @@ impl Found {
 
 /// The endpoints that the flags ask for, protected ones first; none where no domain is given, or nobody can be trusted. The
 /// error says why the name servers know nothing. `authority_flag` names who signs the endpoints' certificates.
-pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec<Found>, String> {
+pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec<Discovered>, String> {
     let domain = flags.text("discovery-srv");
     if domain.is_empty() {
         return Ok(Vec::new());
@@ -45,7 +45,7 @@ pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec
         match quorate_dns::look_up(&format!("_{service}{suffix}._tcp.{domain}")) {
             Ok(records) => found.extend(records.into_iter().map(|mut record| {
                 record.target.truncate(record.target.trim_end_matches('.').len());
-                Found { is_encrypted, record }
+                Discovered { is_encrypted, record }
             })),
             Err(error) => errors.push(error),
         }
@@ -78,11 +78,11 @@ pub(super) async fn discover(flags: &Values, authority_flag: &str) -> Result<Vec
     Ok(trusted)
 }
 
-fn listed(found: &[Found]) -> String {
+fn listed(found: &[Discovered]) -> String {
     found.iter().map(|one| one.address().to_string()).collect::<Vec<_>>().join(",")
 }
 
-async fn verify(one: &Found, domain: &str, dialer: &TlsDialer) -> Result<(), String> {
+async fn verify(one: &Discovered, domain: &str, dialer: &TlsDialer) -> Result<(), String> {
     let address = one.address();
     if !one.is_encrypted {
         return Err("it is insecure: its record is one of connections without TLS".to_owned());
@@ -91,5 +91,5 @@ async fn verify(one: &Found, domain: &str, dialer: &TlsDialer) -> Result<(), Str
         let (socket, _) = connect(std::slice::from_ref(&address)).await.map_err(|error| error.to_string())?;
         dialer.connect(socket, domain).await.map_err(|error| handshake_text(&error))
     };
-    timeout(PATIENCE, shaking).await.map_err(|_| "i/o timeout".to_owned())?.map(drop)
+    timeout(TIMEOUT, shaking).await.map_err(|_| "i/o timeout".to_owned())?.map(drop)
 }

@@ -3,7 +3,7 @@
 //! Owns which endpoint is next and which one is left out because nobody answers there. Knows nothing of what is said.
 //! Invariant: a connection that comes in is closed only when no endpoint is left, or one of its ends is done.
 
-use crate::service::tell_ready;
+use crate::service::notify_ready;
 use quorate_dns::Srv;
 use rand::seq::IndexedRandom;
 use std::io;
@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 /// Connections at once at the most; more wait.
 const CONNECTIONS_MAX: usize = 16_384;
 /// How long an endpoint may take to accept.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause when the process has no file left for a connection.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// One in so many goes to an endpoint of weight 0 beside others that have one, as in etcd.
@@ -40,7 +40,7 @@ impl Remote {
 
     async fn connect(&self) -> io::Result<TcpStream> {
         let Srv { target, port, .. } = &self.record;
-        tokio::time::timeout(CONNECT_PATIENCE, quorate_dns::connect((target.as_str(), *port)))
+        tokio::time::timeout(CONNECT_TIMEOUT, quorate_dns::connect((target.as_str(), *port)))
             .await
             .map_err(|_| io::ErrorKind::TimedOut)?
     }
@@ -62,7 +62,7 @@ impl Gateway {
     pub(super) async fn run(self, listener: TcpListener) {
         let endpoints = self.remotes.iter().map(Remote::address).collect::<Vec<_>>().join(",");
         tracing::info!(endpoints, "ready to proxy client requests");
-        tell_ready();
+        notify_ready();
         let gateway = Arc::new(self);
         tokio::spawn(gateway.clone().look_again());
         let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));

@@ -205,20 +205,20 @@ impl Remote {
         Ok(Conversation { requests, answers: answer.messages(self.answer_bytes_max) })
     }
 
-    /// A unary call of this process, which fails after `patience`.
+    /// A unary call of this process, which fails after `timeout`.
     pub(crate) async fn call<Q: Message, A: Message + Default>(
         &self,
         method: Method,
         metadata: &HeaderMap,
         request: &Q,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<A, Status> {
         let asking = async {
             let answer = self.send(method, metadata, message_body(framed(request)), Repeat::Never).await?;
             answer.only(self.answer_bytes_max).await
         };
         let late = |_| Status::new(Code::DeadlineExceeded, "no answer in time");
-        let answer = tokio::time::timeout(patience, asking).await.map_err(late)??;
+        let answer = tokio::time::timeout(timeout, asking).await.map_err(late)??;
         A::decode(answer).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
     }
 }

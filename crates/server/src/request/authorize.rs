@@ -4,7 +4,7 @@
 //! this step only reads one atomic value.
 
 use super::Request;
-use super::authorized::{Authorized, Who};
+use super::authorized::{Authorized, Principal};
 use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerprint};
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
@@ -39,12 +39,12 @@ impl Request {
     /// Identifies the user and checks that the user may perform the act.
     pub(crate) async fn authorize(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Result<Authorized, Status> {
         if freshness == Freshness::Linearizable {
-            self.gate.backend.read_barrier().await?;
+            self.gate.handle.read_barrier().await?;
         }
-        if matches!(act, Act::LeaseLeases) && self.gate.backend.reader().auth_enabled() {
+        if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().auth_enabled() {
             // The check visits every lease, even if it ends in a refusal, so it waits for the connection's turn.
             Box::pin(turns::next(self.connection().number())).await;
-            turns::made(LEASE_WORK * self.gate.backend.reader().stats().leases);
+            turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
         }
         match self.try_authorize(act) {
             Ok(authorized) => Ok(authorized),
@@ -89,16 +89,16 @@ impl Request {
 
     /// Waits until this member has applied every change of users and roles that was acknowledged before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), CallError> {
-        self.gate.backend.read_barrier().await
+        self.gate.handle.read_barrier().await
     }
 
     fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
-        let reader = self.gate.backend.reader();
+        let reader = self.gate.handle.reader();
         // Read the mark before the check. A change of users or roles during the check then leaves the mark outdated,
         // and `Authorized::confirmed` checks again.
         let mark = reader.auth_mark();
         if !reader.auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
-            return Ok(Authorized::new(self, Who::Unasked, mark));
+            return Ok(Authorized::new(self, Principal::Unidentified, mark));
         }
 
         let who = self.identify().map_err(Refusal::Token)?;
@@ -107,25 +107,25 @@ impl Request {
     }
 
     /// Identifies the user by the request's token or, without a token, by the client's certificate.
-    fn identify(&self) -> Result<Who, Unidentified> {
+    fn identify(&self) -> Result<Principal, Unidentified> {
         let Some(credentials) = &self.credentials else {
-            return Ok(Who::Nobody);
+            return Ok(Principal::Anonymous);
         };
 
-        let view = self.gate.backend.reader().auth();
+        let view = self.gate.handle.reader().auth();
         if let Some(token) = credentials.token() {
             return self
                 .gate
                 .authenticator
                 .tokens
-                .identify(token, &view, Moment::now(&self.gate.backend))
-                .map(Who::User);
+                .identify(token, &view, Moment::now(&self.gate.handle))
+                .map(Principal::User);
         }
         Ok(match credentials.common_name() {
             Some(name) => {
-                Who::User(Identity { name: name.clone(), proven: view.revision(), standing: Standing::Follows })
+                Principal::User(Identity { name: name.clone(), proven: view.revision(), standing: Standing::Follows })
             }
-            None => Who::Nobody,
+            None => Principal::Anonymous,
         })
     }
 

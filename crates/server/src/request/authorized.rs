@@ -3,7 +3,7 @@
 
 use super::{Gate, Request};
 use crate::auth::{Authenticator, Identity};
-use quorate_member::Backend;
+use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::Opened;
@@ -19,20 +19,20 @@ pub(super) const V2_USER_PREFIX: &str = "v2/";
 
 /// The identity of the client that sent a request.
 #[derive(Clone, Debug)]
-pub(super) enum Who {
+pub(super) enum Principal {
     /// The client was not identified, because authentication was off or the method is public.
-    Unasked,
+    Unidentified,
     /// The client sent no credentials.
-    Nobody,
+    Anonymous,
     User(Identity),
     V2User(Arc<str>),
 }
 
-impl Who {
+impl Principal {
     /// Returns the `Caller` that the store authorizes and that a command carries, or `None` if there is no user.
     pub(super) fn caller(&self, reader: &StoreReader) -> Option<Caller> {
         match self {
-            Self::Unasked | Self::Nobody => None,
+            Self::Unidentified | Self::Anonymous => None,
             Self::User(identity) => Some(identity.caller(&reader.auth())),
             Self::V2User(name) => Some(Caller { user: format!("{V2_USER_PREFIX}{name}"), ..Caller::default() }),
         }
@@ -43,13 +43,13 @@ impl Who {
 #[derive(Clone)]
 pub(crate) struct Authorized {
     pub(super) request: Arc<Request>,
-    pub(super) who: Who,
+    pub(super) who: Principal,
     /// [`StoreReader::auth_mark`] at the time of the authorization.
     mark: u64,
 }
 
 impl Authorized {
-    pub(super) fn new(request: &Arc<Request>, who: Who, mark: u64) -> Self {
+    pub(super) fn new(request: &Arc<Request>, who: Principal, mark: u64) -> Self {
         Self { request: request.clone(), who, mark }
     }
 
@@ -66,8 +66,8 @@ impl Authorized {
     }
 
     /// Returns the member. To propose a command on the client's behalf, use [`Self::propose`] instead.
-    pub(crate) fn member(&self) -> &Backend {
-        &self.request.gate.backend
+    pub(crate) fn member(&self) -> &MemberHandle {
+        &self.request.gate.handle
     }
 
     pub(crate) fn reader(&self) -> &StoreReader {
@@ -93,7 +93,7 @@ impl Authorized {
 
     /// Returns whether the client was identified. That is false if authentication was off or the method is public.
     pub(crate) fn is_identified(&self) -> bool {
-        !matches!(self.who, Who::Unasked)
+        !matches!(self.who, Principal::Unidentified)
     }
 
     /// Checks the permission for another act against the current users and roles.
@@ -122,7 +122,7 @@ impl Authorized {
 
     /// Runs a long read on a blocking thread, after waiting in the fair queue of long reads. `is_large` marks a read
     /// that needs so much memory that no other long read may run beside it.
-    pub(crate) async fn read_aside<T: Send + 'static>(
+    pub(crate) async fn read_on_blocking_thread<T: Send + 'static>(
         &self,
         is_large: bool,
         read: impl FnOnce() -> T + Send + 'static,

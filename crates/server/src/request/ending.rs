@@ -14,15 +14,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 /// Number of consecutive checks, one election timeout apart, that must find no leader before a call fails (as in etcd).
-const LOOKS_WITHOUT_LEADER_MAX: u32 = 3;
+const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 
 /// Detects when a streaming call must end.
 pub(crate) struct Ending {
     gate: Arc<Gate>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Timer for the leader checks, or `None` if the client does not require a leader.
-    leader_looks: Option<Interval>,
-    looks_without_leader: u32,
+    leader_checks: Option<Interval>,
+    checks_without_leader: u32,
 }
 
 /// Waits until the server stops.
@@ -54,8 +54,8 @@ impl Ending {
         Self {
             gate: request.gate.clone(),
             stopped: Box::pin(stopped(request.stopping.clone())),
-            leader_looks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
-            looks_without_leader: 0,
+            leader_checks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
+            checks_without_leader: 0,
         }
     }
 
@@ -65,11 +65,11 @@ impl Ending {
             return Poll::Ready(STOPPED);
         }
 
-        if let Some(looks) = &mut self.leader_looks {
+        if let Some(looks) = &mut self.leader_checks {
             while looks.poll_tick(cx).is_ready() {
-                let leaderless = self.gate.backend.status().leader == 0;
-                self.looks_without_leader = if leaderless { self.looks_without_leader + 1 } else { 0 };
-                if self.looks_without_leader >= LOOKS_WITHOUT_LEADER_MAX {
+                let leaderless = self.gate.handle.status().leader == 0;
+                self.checks_without_leader = if leaderless { self.checks_without_leader + 1 } else { 0 };
+                if self.checks_without_leader >= CHECKS_WITHOUT_LEADER_MAX {
                     return Poll::Ready(NO_LEADER);
                 }
             }

@@ -1,4 +1,4 @@
-//! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`Door`]).
+//! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`ClientProtocol`]).
 //!
 //! ```text
 //! door -> Origin -> Request -> identify, authorize -> Authorized -> admit (cost, quota) -> handler -> Record
@@ -24,9 +24,9 @@ mod write;
 pub(crate) use authorize::Freshness;
 pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
-pub(crate) use origin::{Door, Origin};
+pub(crate) use origin::{ClientProtocol, Origin};
 pub(crate) use record::{Record, Reply};
-pub(crate) use slow::tell_if_slow_range;
+pub(crate) use slow::log_if_slow_range;
 pub(crate) use v2::V2Request;
 
 use crate::auth::{Authenticator, Credentials};
@@ -36,10 +36,10 @@ use http::HeaderMap;
 use http::header::HeaderValue;
 use parking_lot::Mutex;
 use quorate_member::peer::Transport;
-use quorate_member::{Backend, Limits};
+use quorate_member::{Limits, MemberHandle};
 use quorate_net::grpc::failure::{NO_LEADER, NOT_FOR_LEARNERS};
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{Held, Opened};
+use quorate_net::load::{MemoryPermit, Opened};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
 use quorate_store::apply::cost::WORK_MAX;
@@ -78,7 +78,7 @@ pub(crate) struct Settings {
 
 /// Guards the access to the member, and holds the limits that all requests share.
 pub(crate) struct Gate {
-    backend: Backend,
+    handle: MemberHandle,
     peers: Transport,
     backup: Arc<Backup>,
     authenticator: Authenticator,
@@ -100,7 +100,7 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub(crate) fn new(
-        backend: Backend,
+        handle: MemberHandle,
         peers: Transport,
         backup: Arc<Backup>,
         authenticator: Authenticator,
@@ -108,9 +108,9 @@ impl Gate {
         tracer: Option<Arc<Tracer>>,
         settings: Settings,
     ) -> Self {
-        let cluster_id = format!("{:x}", backend.identity().cluster_id);
+        let cluster_id = format!("{:x}", handle.identity().cluster_id);
         Self {
-            backend,
+            handle,
             peers,
             backup,
             authenticator,
@@ -127,7 +127,7 @@ impl Gate {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.backend.limits()
+        self.handle.limits()
     }
 
     /// Returns the size of the largest message that a client may send, in bytes.
@@ -143,29 +143,29 @@ impl Gate {
 
     /// Returns a response header with the given revision.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
-        let identity = self.backend.identity();
+        let identity = self.handle.identity();
         ResponseHeader {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             revision,
-            raft_term: self.backend.status().term,
+            raft_term: self.handle.status().term,
         }
     }
 
     /// Returns a response header with the current revision. It needs no authorization, because etcd also sends it to
     /// clients that it refuses.
     pub(crate) fn newest_header(&self) -> ResponseHeader {
-        self.header(self.backend.reader().revision())
+        self.header(self.handle.reader().revision())
     }
 
     /// Returns whether this member is a learner.
     pub(crate) fn is_learner(&self) -> bool {
-        self.backend.status().is_learner
+        self.handle.status().is_learner
     }
 
     /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.backend.reader().is_quarantined()
+        self.handle.reader().is_quarantined()
     }
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct Request {
     /// Whether the request is a transaction without puts and deletions.
     reads_only: AtomicBool,
     /// The memory permit for the decoded message and its copies.
-    decoded: Mutex<Option<Held>>,
+    decoded: Mutex<Option<MemoryPermit>>,
 }
 
 impl Request {
@@ -193,11 +193,13 @@ impl Request {
         require_leader: bool,
         stopping: Stopping,
     ) -> Arc<Self> {
-        let credentials = match origin.door {
-            Door::Grpc | Door::Page => Credentials::read(metadata, origin.common_name.as_ref()),
+        let credentials = match origin.protocol {
+            ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
             // The client's certificate is ignored, as in etcd, whose gateway calls with a certificate of its own.
-            Door::Json | Door::WebSocket | Door::Peer => Credentials::read(metadata, None),
-            Door::V2 => None,
+            ClientProtocol::Json | ClientProtocol::WebSocket | ClientProtocol::Peer => {
+                Credentials::read(metadata, None)
+            }
+            ClientProtocol::V2 => None,
         };
 
         Arc::new(Self {
@@ -230,7 +232,7 @@ impl Request {
 
     /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
     /// dropped.
-    pub(crate) fn keep(&self, decoded: Held) {
+    pub(crate) fn keep(&self, decoded: MemoryPermit) {
         *self.decoded.lock() = Some(decoded);
     }
 
@@ -242,7 +244,7 @@ impl Request {
     /// Checks that this member can serve the method in its current state: without a leader, as a learner, or in
     /// quarantine.
     pub(crate) fn check_member(&self, method: Method) -> Result<(), Status> {
-        let status = self.gate.backend.status();
+        let status = self.gate.handle.status();
         if self.require_leader && status.leader == 0 {
             return Err(NO_LEADER);
         }

@@ -7,7 +7,7 @@ use quorate_net::connection::ConnectionInfo;
 use quorate_net::grpc::request::{MessageReader, check};
 use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{Held, Opened};
+use quorate_net::load::{MemoryPermit, Opened};
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const SMALL_BYTES: usize = 1 << 10;
 
 /// The protocol over which a request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum ClientProtocol {
     Grpc,
     Json,
     WebSocket,
@@ -31,7 +31,7 @@ pub(crate) enum Door {
     Peer,
 }
 
-impl Door {
+impl ClientProtocol {
     /// Returns the protocol's name for log lines.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -48,7 +48,7 @@ impl Door {
 /// The facts about a request's sender that are known from its connection.
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
-    pub(crate) door: Door,
+    pub(crate) protocol: ClientProtocol,
     /// The connection, with its address and its share of the memory.
     pub(crate) connection: Opened,
     /// The common name in the client's verified certificate.
@@ -56,8 +56,8 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    pub(crate) fn new(door: Door, info: &ConnectionInfo) -> Self {
-        Self { door, connection: info.connection.clone(), common_name: info.common_name.clone() }
+    pub(crate) fn new(protocol: ClientProtocol, info: &ConnectionInfo) -> Self {
+        Self { protocol, connection: info.connection.clone(), common_name: info.common_name.clone() }
     }
 
     /// Returns a reader for the messages in a request's body. Each message counts against the connection's memory until
@@ -72,12 +72,12 @@ impl Origin {
     /// Checks a message's structure, and waits until the message may be decoded. Returns the memory permit for the
     /// decoded message and its copies, which can be a hundred times larger than the encoded message. A small message
     /// needs no permit.
-    pub(crate) async fn admit(
+    pub(crate) async fn reserve_decoding(
         &self,
         method: Method,
         message: &[u8],
         txn_levels_max: usize,
-    ) -> Result<Option<Held>, Status> {
+    ) -> Result<Option<MemoryPermit>, Status> {
         let copies = if method.service() == Method::Put.service() { 0 } else { COPIES };
         let bytes = check(message, method.shape(), txn_levels_max)? + copies * message.len();
         if bytes <= SMALL_BYTES {

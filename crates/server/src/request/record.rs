@@ -3,7 +3,7 @@
 //! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
 
 use super::Request;
-use super::slow::{self, Told};
+use super::slow::{self, Outcome};
 use bytes::Bytes;
 use futures::Stream;
 use http::HeaderMap;
@@ -75,7 +75,7 @@ impl Record {
     /// Counts the call's only request message, and keeps it if the call may be logged as slow.
     pub(crate) fn received(&mut self, message: &Bytes) {
         self.request.count_received(self.method, message);
-        self.message = slow::is_told(self.method).then(|| message.clone());
+        self.message = slow::is_logged(self.method).then(|| message.clone());
     }
 
     /// Records the outcome and returns it. A stream is wrapped, so that its messages are counted as they are sent and
@@ -84,7 +84,7 @@ impl Record {
         match outcome {
             Ok(Reply::Message(bytes)) => {
                 self.sent(1, bytes.len());
-                self.end(Told::Message(&bytes));
+                self.end(Outcome::Message(&bytes));
                 Ok(Reply::Message(bytes))
             }
             Ok(Reply::Stream(stream)) => {
@@ -92,7 +92,7 @@ impl Record {
                 Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self, bytes: 0 })))
             }
             Err(status) => {
-                self.end(Told::Refused(&status));
+                self.end(Outcome::Refused(&status));
                 Err(status)
             }
         }
@@ -104,15 +104,15 @@ impl Record {
         metrics.counts.client_sent_bytes.add(bytes as u64);
     }
 
-    fn end(&mut self, answer: Told<'_>) {
+    fn end(&mut self, answer: Outcome<'_>) {
         debug_assert!(!self.has_ended, "a call ends once");
         self.has_ended = true;
         let took = self.started.elapsed();
         if let Some(message) = self.message.take() {
-            slow::tell_if_slow(self, &message, answer, took);
+            slow::log_if_slow(self, &message, answer, took);
         }
 
-        let code = if let Told::Refused(status) = answer { status.code } else { Code::Ok };
+        let code = if let Outcome::Refused(status) = answer { status.code } else { Code::Ok };
         count(&self.request.gate.metrics, self.method, self.request.reads_only.load(Relaxed), code, took.as_secs_f64());
         if let Some(span) = self.span.take() {
             span.end(code);
@@ -149,7 +149,7 @@ fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, second
 impl Drop for Record {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.end(Told::Refused(&GIVEN_UP));
+            self.end(Outcome::Refused(&GIVEN_UP));
         }
     }
 }
@@ -188,8 +188,8 @@ impl Stream for Recorded {
                 record.sent(chunk.messages, chunk.bytes.len());
                 *bytes += chunk.bytes.len() as u64;
             }
-            Some(Err(status)) => record.end(Told::Refused(status)),
-            None => record.end(Told::Pieces(*bytes)),
+            Some(Err(status)) => record.end(Outcome::Refused(status)),
+            None => record.end(Outcome::Pieces(*bytes)),
         }
         Poll::Ready(item)
     }

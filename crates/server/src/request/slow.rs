@@ -32,7 +32,7 @@ const NOT_COUNTED: i64 = -1;
 
 /// The outcome of a call, as far as the log line needs it.
 #[derive(Clone, Copy)]
-pub(super) enum Told<'a> {
+pub(super) enum Outcome<'a> {
     /// One framed message.
     Message(&'a Bytes),
     /// A message that was sent in pieces, with its total length including the frame head.
@@ -42,26 +42,26 @@ pub(super) enum Told<'a> {
 }
 
 /// Logs a call that has ended, if it was slow or the log level is `debug`.
-pub(super) fn tell_if_slow(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
+pub(super) fn log_if_slow(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     if took > record.request.gate.limits().slow_request || LevelFilter::current() >= LevelFilter::DEBUG {
-        tell(record, request, answer, took);
+        log(record, request, answer, took);
     }
 }
 
 /// Returns whether calls of a method can be logged as slow. Streams are not, and neither are calls that wait for other
 /// clients (locks, elections), because clients decide how long these take.
-pub(super) fn is_told(method: Method) -> bool {
+pub(super) fn is_logged(method: Method) -> bool {
     method.kind() == Kind::Unary && !method.has(Property::Waits)
 }
 
 /// Logs etcd's warning "apply request took too long" if the lookup of a range was slow.
-pub(crate) fn tell_if_slow_range(
+pub(crate) fn log_if_slow_range(
     gate: &Gate,
     request: &RangeRequest,
     reply: &Result<RangeReply, Error>,
     took: Duration,
 ) {
-    let expected = gate.backend.limits().slow_apply;
+    let expected = gate.handle.limits().slow_apply;
     if took <= expected {
         return;
     }
@@ -89,17 +89,17 @@ pub(crate) fn tell_if_slow_range(
 
 /// Writes the "request stats" line of a call: as a warning if the call was slow, and at the level `debug` otherwise.
 #[cold]
-fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
+fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     let (gate, origin, method) = (record.request.gate(), record.request.origin(), record.method);
-    let stages = gate.backend.stages(record.request.command.load(Relaxed), record.started);
+    let stages = gate.handle.stages(record.request.command.load(Relaxed), record.started);
     let remote = origin.connection.address().unwrap_or("No remote client info.");
     let description = describe(method, request, gate.txn_levels_max());
     let (response_count, response_size, error) = match answer {
-        Told::Message(bytes) => {
+        Outcome::Message(bytes) => {
             (response_count(method, bytes), bytes.len().saturating_sub(FRAME_HEAD_BYTES) as i64, String::new())
         }
-        Told::Pieces(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
-        Told::Refused(status) => (0, 0, status.message.to_string()),
+        Outcome::Pieces(bytes) => (NOT_COUNTED, bytes.saturating_sub(FRAME_HEAD_BYTES as u64) as i64, String::new()),
+        Outcome::Refused(status) => (0, 0, status.message.to_string()),
     };
 
     let metrics = &gate.metrics;
@@ -108,7 +108,7 @@ fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
     let Stages { queue, log, apply } = stages;
     // For an applied command, the remaining time is mostly the time that its result took to reach the caller.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
-    let lag = gate.backend.commit_index().saturating_sub(gate.backend.reader().applied_index());
+    let lag = gate.handle.commit_index().saturating_sub(gate.handle.reader().applied_index());
 
     macro_rules! line {
         ($level:ident) => {
@@ -116,7 +116,7 @@ fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
                 "start time" = logging::moment_text(SystemTime::now() - took),
                 "time spent" = duration_text(took),
                 remote,
-                api = origin.door.name(),
+                api = origin.protocol.name(),
                 "response type" = method.path(),
                 "request count" = description.count,
                 "request size" = request.len() as i64,
@@ -128,14 +128,14 @@ fn tell(record: &Record, request: &Bytes, answer: Told<'_>, took: Duration) {
                 "time in log" = spent(log),
                 "time to apply" = spent(apply),
                 "time to answer" = spent(rest),
-                "commands waiting" = gate.backend.proposals_pending(),
+                "commands waiting" = gate.handle.proposals_pending(),
                 "entries to apply" = lag,
                 "latest wal write and sync" = microseconds(metrics.wal_latest_microseconds.get()),
                 "request stats"
             )
         };
     }
-    if took > gate.backend.limits().slow_request {
+    if took > gate.handle.limits().slow_request {
         metrics.counts.slow_requests.increment();
         line!(warn);
     } else {

@@ -4,8 +4,8 @@
 //! [`quorate_store::meta::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
 //! use the reserve above the quota.
 
-use quorate_member::Backend;
 use quorate_member::CallError;
+use quorate_member::MemberHandle;
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -64,7 +64,7 @@ impl Drop for Reserved<'_> {
 
 impl Space {
     /// Reserves room without waiting, if the store is far from its quota. A write that stores nothing always gets room.
-    pub(super) fn try_reserve(&self, member: &Backend, bytes: u64) -> Option<Reserved<'_>> {
+    pub(super) fn try_reserve(&self, member: &MemberHandle, bytes: u64) -> Option<Reserved<'_>> {
         if bytes == 0 {
             return Some(Reserved { space: self, bytes, is_settled: true });
         }
@@ -78,7 +78,7 @@ impl Space {
     /// whether the write leaves the store's size about the same; such a write may use the reserve above the quota.
     pub(super) async fn reserve(
         &self,
-        member: &Backend,
+        member: &MemberHandle,
         bytes: u64,
         is_upkeep: impl FnOnce() -> bool,
     ) -> Result<Reserved<'_>, CallError> {
@@ -110,7 +110,7 @@ impl Space {
     /// Repeats `attempt` until the write gets room. Returns `None` if the write does not fit into the quota.
     async fn wait_in_line<'a>(
         &'a self,
-        member: &Backend,
+        member: &MemberHandle,
         bytes: u64,
         mut attempt: impl FnMut() -> Result<Reserved<'a>, Admission>,
     ) -> Result<Option<Reserved<'a>>, CallError> {
@@ -141,7 +141,7 @@ impl Space {
     }
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
-    fn take(&self, member: &Backend, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
+    fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
         // Read `pending` before the store's size. A write is added to the size before it leaves `pending`, so in this
         // order every write is counted at least once.
         let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
@@ -157,7 +157,7 @@ impl Space {
 
 /// Returns whether the store may grow by `bytes`. Another member's shortage alarm forbids growth until that member
 /// clears the alarm.
-fn may_grow(member: &Backend, bytes: u64) -> bool {
+fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();
     let is_another = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
@@ -167,7 +167,7 @@ fn may_grow(member: &Backend, bytes: u64) -> bool {
 
 /// Raises the space alarm, as operators expect whenever a write is refused for lack of space. Returns the error for
 /// that write.
-async fn raise_alarm(member: &Backend) -> Error {
+async fn raise_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
     if !member.reader().own_alarms().contains(&AlarmMember { member_id, alarm }) {

@@ -3,7 +3,7 @@
 //! While v2 auth is on, the v2 roles decide, as in etcd. While v2 auth is off and v3 auth is on, only v3 users with the
 //! role root have access. A user or role that cannot be looked up grants no permission.
 
-use super::authorized::{V2_USER_PREFIX, Who};
+use super::authorized::{Principal, V2_USER_PREFIX};
 use super::{Authorized, Gate, Origin, Request, Stopping};
 use crate::auth::{Identity, Standing};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
@@ -19,16 +19,16 @@ use std::sync::Arc;
 /// A v2 request that is not authorized yet. It holds a password, so it must never be printed.
 pub(crate) struct V2Request {
     request: Arc<Request>,
-    authorization: Said,
+    authorization: AuthHeader,
     writes: bool,
 }
 
 /// The parsed `Authorization` header.
-enum Said {
+enum AuthHeader {
     /// The header is missing or empty.
-    Nothing,
+    Missing,
     /// The header is not valid Basic auth.
-    Nonsense,
+    Malformed,
     /// The header holds Basic auth credentials.
     Basic { name: String, password: String },
 }
@@ -48,10 +48,10 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
 impl V2Request {
     pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts, stopping: Stopping) -> Self {
         let authorization = match head.headers.get(AUTHORIZATION).filter(|value| !value.is_empty()) {
-            None => Said::Nothing,
+            None => AuthHeader::Missing,
             Some(value) => match basic(value.as_bytes()) {
-                Some((name, password)) => Said::Basic { name, password },
-                None => Said::Nonsense,
+                Some((name, password)) => AuthHeader::Basic { name, password },
+                None => AuthHeader::Malformed,
             },
         };
         let writes = !matches!(head.method, Method::GET | Method::HEAD);
@@ -64,12 +64,12 @@ impl V2Request {
 
     /// Returns the time of the clock by which v2 keys expire, in nanoseconds since 1970.
     pub(crate) fn now_ns(&self) -> i64 {
-        now_ns(&self.request.gate.backend)
+        now_ns(&self.request.gate.handle)
     }
 
     /// Returns a value that changes whenever permissions for the v2 tree change.
     pub(crate) fn rights_mark(&self) -> (u64, u64) {
-        self.request.gate.backend.reader().v2_rights_mark()
+        self.request.gate.handle.reader().v2_rights_mark()
     }
 
     /// Counts a request for v2 keys in the metrics, as a success or a failure.
@@ -82,7 +82,7 @@ impl V2Request {
         // Check v3 auth first. Checking v2 auth reads the v2 tree, and a page should not count as such a read while v3
         // auth is off.
         if !self.has_v3_auth() || self.accounts().enabled() {
-            return Some(self.as_caller(Who::Nobody));
+            return Some(self.as_caller(Principal::Anonymous));
         }
         self.authorize_by_v3().await
     }
@@ -93,7 +93,7 @@ impl V2Request {
             return self.authorize_by_v3().await;
         }
         let user = self.user().await.filter(|user| user.holds(ROOT))?;
-        Some(self.as_caller(Who::V2User(user.name.into())))
+        Some(self.as_caller(Principal::V2User(user.name.into())))
     }
 
     /// Authorizes a write with [`Self::authorize_root`], and a read with [`Self::authorize_page`].
@@ -112,10 +112,10 @@ impl V2Request {
         match Box::pin(self.user()).await {
             Some(user) => {
                 let is_allowed = user_may_use(accounts, &user, key, self.writes, recursive);
-                is_allowed.then(|| self.as_caller(Who::V2User(user.name.into())))
+                is_allowed.then(|| self.as_caller(Principal::V2User(user.name.into())))
             }
-            None if matches!(self.authorization, Said::Nothing) => {
-                guest_may_use(accounts, key, self.writes).then(|| self.as_caller(Who::Nobody))
+            None if matches!(self.authorization, AuthHeader::Missing) => {
+                guest_may_use(accounts, key, self.writes).then(|| self.as_caller(Principal::Anonymous))
             }
             None => None,
         }
@@ -124,22 +124,22 @@ impl V2Request {
     /// Authorizes a request while v2 auth is off. If v3 auth is on, the user needs the v3 role root.
     async fn authorize_by_v3(&self) -> Option<Authorized> {
         if !self.has_v3_auth() {
-            return Some(self.as_caller(Who::Nobody));
+            return Some(self.as_caller(Principal::Anonymous));
         }
-        let call = self.as_caller(Who::User(Box::pin(self.v3_user()).await?));
+        let call = self.as_caller(Principal::User(Box::pin(self.v3_user()).await?));
         call.check(Act::AuthChange).is_ok().then_some(call)
     }
 
-    fn as_caller(&self, who: Who) -> Authorized {
-        Authorized::new(&self.request, who, self.request.gate.backend.reader().auth_mark())
+    fn as_caller(&self, who: Principal) -> Authorized {
+        Authorized::new(&self.request, who, self.request.gate.handle.reader().auth_mark())
     }
 
     fn accounts(&self) -> Lookup<'_> {
-        Lookup(&self.request.gate.backend)
+        Lookup(&self.request.gate.handle)
     }
 
     fn has_v3_auth(&self) -> bool {
-        self.request.gate.backend.reader().auth_enabled()
+        self.request.gate.handle.reader().auth_enabled()
     }
 
     fn common_name(&self) -> Option<&str> {
@@ -154,12 +154,12 @@ impl V2Request {
     /// Returns the v2 user that the request's password or certificate authenticates.
     async fn user(&self) -> Option<User> {
         match &self.authorization {
-            Said::Nonsense => {
+            AuthHeader::Malformed => {
                 tracing::warn!("malformed basic auth encoding");
                 None
             }
-            Said::Nothing => self.accounts().user(self.common_name()?).ok(),
-            Said::Basic { name, password } => {
+            AuthHeader::Missing => self.accounts().user(self.common_name()?).ok(),
+            AuthHeader::Basic { name, password } => {
                 let user = self.accounts().user(name).ok();
                 let hash = user.as_ref().map(|user| user.password.as_bytes());
                 let is_right = self.verify(&format!("{V2_USER_PREFIX}{name}"), hash, password).await;
@@ -174,11 +174,11 @@ impl V2Request {
     /// Returns the v3 user that the request's password or certificate authenticates. The identity carries the auth
     /// revision at which the password was checked.
     async fn v3_user(&self) -> Option<Identity> {
-        let view = self.request.gate.backend.reader().auth();
+        let view = self.request.gate.handle.reader().auth();
         let name = match &self.authorization {
-            Said::Nonsense => return None,
-            Said::Nothing => self.common_name()?,
-            Said::Basic { name, password } => {
+            AuthHeader::Malformed => return None,
+            AuthHeader::Missing => self.common_name()?,
+            AuthHeader::Basic { name, password } => {
                 let user = view.user(name).filter(|user| !user.no_password());
                 let hash = user.map(|user| &user.password_hash()[..]);
                 self.verify(name, hash, password).await.then_some(name.as_str())?
@@ -206,16 +206,16 @@ impl Authorized {
     pub(crate) fn may_go_on_watching(&self, key: &[u8], recursive: bool) -> bool {
         let accounts = Lookup(self.member());
         if !accounts.enabled() {
-            let is_root = || matches!(self.who, Who::User(_)) && self.check_user(Act::AuthChange).is_ok();
+            let is_root = || matches!(self.who, Principal::User(_)) && self.check_user(Act::AuthChange).is_ok();
             return !self.reader().auth_enabled() || is_root();
         }
 
         match &self.who {
-            Who::Unasked | Who::Nobody => guest_may_use(accounts, key, false),
-            Who::V2User(name) => {
+            Principal::Unidentified | Principal::Anonymous => guest_may_use(accounts, key, false),
+            Principal::V2User(name) => {
                 accounts.user(name).is_ok_and(|user| user_may_use(accounts, &user, key, false, recursive))
             }
-            Who::User(_) => false,
+            Principal::User(_) => false,
         }
     }
 }

@@ -10,8 +10,8 @@ use super::space::Reserved;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Either;
-use quorate_member::Backend;
 use quorate_member::CallError;
+use quorate_member::MemberHandle;
 use quorate_net::turns;
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -76,7 +76,7 @@ impl Authorized {
             Some(cost) => Some(cost),
             None => {
                 let (call, operation) = (self.clone(), operation.clone());
-                self.read_aside(false, move || call.cost(&operation, WORK_MAX)).await
+                self.read_on_blocking_thread(false, move || call.cost(&operation, WORK_MAX)).await
             }
         };
 
@@ -134,7 +134,7 @@ impl Authorized {
 /// Holds the work permit of a command that has no outcome yet. The command may still be applied after a timeout or a
 /// cancellation. So dropping this guard releases the permit only after a later command has passed through the log.
 struct WorkUnderWay<'a> {
-    member: &'a Backend,
+    member: &'a MemberHandle,
     permit: Option<Permit>,
 }
 

@@ -26,7 +26,7 @@ enum Page<'a> {
 }
 
 /// An answer that went well: its status and its line.
-type Told = Result<(StatusCode, String), Failure>;
+type Handled = Result<(StatusCode, String), Failure>;
 
 /// Answers a page; `rest` is what follows `/v2/auth/`.
 pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, rest: &str) -> Response<ReplyBody> {
@@ -79,7 +79,7 @@ fn refused(failure: Failure) -> Response<ReplyBody> {
     }
 }
 
-async fn enable(call: &Authorized, method: &Method) -> Told {
+async fn enable(call: &Authorized, method: &Method) -> Handled {
     let accounts = Accounts(call);
     let line = match *method {
         Method::GET => format!("{{\"enabled\":{}}}\n", accounts.lookup().enabled()),
@@ -96,7 +96,7 @@ fn user_text(user: &User, roles: &[Role]) -> String {
 }
 
 /// All users with their roles; as in etcd, roles that are not there are left out.
-fn users(call: &Authorized) -> Told {
+fn users(call: &Authorized) -> Handled {
     let accounts = Accounts(call);
     let mut users = Vec::new();
     for name in accounts.lookup().users() {
@@ -109,7 +109,7 @@ fn users(call: &Authorized) -> Told {
     Ok((StatusCode::OK, format!("{{\"users\":{users}}}\n")))
 }
 
-fn roles(call: &Authorized) -> Told {
+fn roles(call: &Authorized) -> Handled {
     let accounts = Accounts(call);
     let roles: Vec<Role> =
         accounts.lookup().roles().iter().map(|name| accounts.lookup().role(name)).collect::<Result<_, _>>()?;
@@ -122,7 +122,7 @@ async fn body(call: &Authorized, request: Request<Sent>) -> Result<Bytes, Failur
 
 const NO_JSON: &str = "Invalid JSON in request body.";
 
-async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Told {
+async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Handled {
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {
@@ -153,7 +153,7 @@ async fn user(call: &Authorized, request: Request<Sent>, name: &str) -> Told {
     Ok((if created { StatusCode::CREATED } else { StatusCode::OK }, user.text(false) + "\n"))
 }
 
-async fn role(call: &Authorized, request: Request<Sent>, name: &str) -> Told {
+async fn role(call: &Authorized, request: Request<Sent>, name: &str) -> Handled {
     let accounts = Accounts(call);
     let method = request.method().clone();
     if method == Method::GET {

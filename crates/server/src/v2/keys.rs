@@ -202,7 +202,7 @@ async fn answer_read(
         }
         json::fits(&image).then(|| json::read(&image))
     };
-    let text = if is_long { Box::pin(call.read_aside(true, render)).await } else { render() };
+    let text = if is_long { Box::pin(call.read_on_blocking_thread(true, render)).await } else { render() };
     let Some(text) = text else { return call_failure(Error::AnswerTooLarge.into()) };
     json::note_made(&text);
     success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))

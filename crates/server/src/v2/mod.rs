@@ -33,7 +33,7 @@ use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusa
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::outcome::ReplyBody as Applied;
-use quorate_store::v2::{Answer, clean, clean_url, is_clean};
+use quorate_store::v2::{ChangeOutcome, clean, clean_url, is_clean};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -103,7 +103,7 @@ async fn answer_beside_keys(asker: &V2Request, request: Request<Sent>, path: &st
 }
 
 /// Replicates a change of the tree.
-async fn propose(call: &Authorized, change: Box<V2Change>) -> Result<Answer, CallError> {
+async fn propose(call: &Authorized, change: Box<V2Change>) -> Result<ChangeOutcome, CallError> {
     match call.propose(Operation::V2Change(change)).await?.body {
         Applied::V2(answer) => Ok(*answer),
         _ => Err(CallError::TimedOut),

@@ -7,8 +7,8 @@ use crate::request::{Authorized, Stopping};
 use bytes::Bytes;
 use futures::stream;
 use quorate_net::grpc::body::{BrokenOff, ReplyBody};
-use quorate_net::load::{Held, What};
-use quorate_net::shares::Need;
+use quorate_net::load::{MemoryPermit, Resource};
+use quorate_net::shares::Priority;
 use quorate_store::v2::{Code, Fault, Taken, WatchSpec, Watcher};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -32,7 +32,7 @@ struct Waiting {
     watcher: Watcher,
     woken: Arc<Notify>,
     stopping: Stopping,
-    _held: Held,
+    _held: MemoryPermit,
 }
 
 /// Begins to watch: the tree's index, and the body that ends with the watcher, or breaks off when the server
@@ -40,7 +40,7 @@ struct Waiting {
 pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), Fault> {
     let call = &right.call;
     let bytes = WATCHER_BYTES + PATH_COPIES * spec.path.len();
-    let Some(_held) = call.connection().take(What::Watchers, bytes, || Need::Ordinary) else {
+    let Some(_held) = call.connection().take(Resource::Watchers, bytes, || Priority::Ordinary) else {
         let (cause, index) = (b"too many watchers".to_vec(), call.reader().v2_index());
         return Err(Fault { code: Code::TooManyWatchers, cause, index });
     };

@@ -8,15 +8,15 @@ pub(crate) mod json;
 use crate::auth::PasswordError;
 use bytes::Bytes;
 use documents::{Malformed, ROOT, Refused, Role, User};
-use quorate_member::Backend;
 use quorate_member::CallError;
+use quorate_member::MemberHandle;
 use quorate_net::grpc::status::Status;
 use quorate_store::v2::Fault;
 use std::time::Instant;
 
 /// The clock that times to live are counted by, ns since 1970.
-pub(crate) fn now_ns(backend: &Backend) -> i64 {
-    backend.cluster_clock().v2_ns(Instant::now())
+pub(crate) fn now_ns(handle: &MemberHandle) -> i64 {
+    handle.cluster_clock().v2_ns(Instant::now())
 }
 
 /// Why there is no answer.
@@ -99,7 +99,7 @@ impl Document for Role {
 
 /// Users and roles, as this member knows them.
 #[derive(Clone, Copy)]
-pub(crate) struct Lookup<'a>(pub(crate) &'a Backend);
+pub(crate) struct Lookup<'a>(pub(crate) &'a MemberHandle);
 
 impl Lookup<'_> {
     /// Whether auth is on.

@@ -5,7 +5,7 @@
 //! acknowledged before it began.
 
 use crate::check::log::CommittedLog;
-use crate::history::{Answer, Call, Outcome, Request, Violation};
+use crate::history::{Call, Observed, Outcome, Request, Violation};
 use quorate_store::error::Error;
 
 const NAME: &str = "access";
@@ -31,7 +31,7 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     for (number, call) in calls.iter().enumerate() {
         let Request::Range(request) = &call.request else { continue };
         let told = match &call.outcome {
-            Outcome::Answered(Answer::Range { .. }) | Outcome::Rejected(Error::Compacted | Error::FutureRevision) => {
+            Outcome::Answered(Observed::Range { .. }) | Outcome::Rejected(Error::Compacted | Error::FutureRevision) => {
                 Ok(())
             }
             Outcome::Rejected(Error::Auth(error)) => Err(*error),
@@ -44,7 +44,7 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
         };
         let first = history.partition_point(|state| state.position <= acknowledged).saturating_sub(1);
         let mut seen = history[first..].iter().filter(|state| state.applied_us <= call.completed_us);
-        if !seen.any(|state| state.accounts.judge_range(call.caller.as_ref(), request) == told) {
+        if !seen.any(|state| state.accounts.authorize_range(call.caller.as_ref(), request) == told) {
             return Err(Violation::new(
                 NAME,
                 format!(
@@ -118,11 +118,11 @@ mod tests {
 
     #[test]
     fn a_right_that_was_taken_away_is_gone() {
-        let answered = || Outcome::Answered(Answer::Range { revision: 1, response: RangeResponse::default() });
+        let answered = || Outcome::Answered(Observed::Range { revision: 1, response: RangeResponse::default() });
         let denied = || Outcome::Rejected(Error::Auth(AuthError::PermissionDenied));
         let revocation = Call {
             command_id: Some(99),
-            outcome: Outcome::Answered(Answer::Command { revision: 1, body: crate::model::Body::Done }),
+            outcome: Outcome::Answered(Observed::Command { revision: 1, body: crate::model::Body::Done }),
             ..read(90, 110, Outcome::Unknown)
         };
         let judged = |call: Call| check(&log(), &[revocation.clone(), call]);

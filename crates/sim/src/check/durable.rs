@@ -86,7 +86,7 @@ pub fn check(log: &CommittedLog, calls: &[Call], audits: &[Audit]) -> Result<(),
 mod tests {
     use super::*;
     use crate::check::log::tests::{entry, put};
-    use crate::history::Answer;
+    use crate::history::Observed;
     use crate::model::Body;
     use quorate_proto::etcdserverpb::PutResponse;
 
@@ -123,7 +123,7 @@ mod tests {
             invoked_us: 0,
             completed_us: 1,
             command_id: Some(2),
-            outcome: Outcome::Answered(Answer::Command { revision: 3, body: Body::Put(PutResponse::default()) }),
+            outcome: Outcome::Answered(Observed::Command { revision: 3, body: Body::Put(PutResponse::default()) }),
         };
         assert!(check(&log(), &[call], &[]).is_err());
     }

@@ -4,7 +4,7 @@
 //! sets, and no more than that is allowed for.
 
 use crate::check::log::LeaseEvent;
-use crate::history::{Answer, Call, Outcome, Request, Violation};
+use crate::history::{Call, Observed, Outcome, Request, Violation};
 use crate::model::LeaseStep;
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ fn promises(events: &[LeaseEvent], calls: &[Call], drift_ppm: u64) -> Result<(),
     }
 
     for call in calls {
-        let (Request::LeaseAtLeader { id, .. }, Outcome::Answered(Answer::Remaining(told_ms))) =
+        let (Request::LeaseAtLeader { id, .. }, Outcome::Answered(Observed::Remaining(told_ms))) =
             (&call.request, &call.outcome)
         else {
             continue;
@@ -136,7 +136,7 @@ fn remaining(events: &[LeaseEvent], calls: &[Call]) -> Result<(), Violation> {
         }
     }
     for call in calls {
-        let (Request::LeaseRemaining(id), Outcome::Answered(Answer::Remaining(Some(remaining_ms)))) =
+        let (Request::LeaseRemaining(id), Outcome::Answered(Observed::Remaining(Some(remaining_ms)))) =
             (&call.request, &call.outcome)
         else {
             continue;

@@ -7,7 +7,7 @@
 //! Serializable reads may be old, but must be true: they are held against the model only.
 
 use crate::check::log::CommittedLog;
-use crate::history::{Answer, Call, Outcome, Request, Violation};
+use crate::history::{Call, Observed, Outcome, Request, Violation};
 use quorate_store::error::Error;
 
 const NAME: &str = "linearizability";
@@ -60,9 +60,9 @@ pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     compacted_reads(log, calls)
 }
 
-type Found = Option<(i64, i64, Option<u64>)>;
+type KeyState = Option<(i64, i64, Option<u64>)>;
 
-fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<Found, Violation> {
+fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeyState, Violation> {
     let committed = call.command_id.and_then(|id| log.command(id));
     let told = match &call.outcome {
         Outcome::Unknown => return Ok(None),
@@ -79,7 +79,7 @@ fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<Found
                 )),
             };
         }
-        Outcome::Answered(Answer::Command { revision, body }) => Ok((*revision, body.clone())),
+        Outcome::Answered(Observed::Command { revision, body }) => Ok((*revision, body.clone())),
         Outcome::Rejected(error) => Err(error.clone()),
         Outcome::Answered(other) => unreachable!("a command is answered as one, not {other:?}"),
     };
@@ -99,9 +99,9 @@ fn command_place(log: &CommittedLog, call: &Call, number: usize) -> Result<Found
     Ok(Some((committed.revision_before, committed.revision_after, Some(committed.position))))
 }
 
-fn read_place(log: &CommittedLog, call: &Call, number: usize) -> Result<Found, Violation> {
+fn read_place(log: &CommittedLog, call: &Call, number: usize) -> Result<KeyState, Violation> {
     let Request::Range(request) = &call.request else { unreachable!("only ranges come here") };
-    let Outcome::Answered(Answer::Range { revision, response }) = &call.outcome else { return Ok(None) };
+    let Outcome::Answered(Observed::Range { revision, response }) = &call.outcome else { return Ok(None) };
     if *revision > log.model().revision() || *revision < 1 {
         return Err(Violation::new(
             NAME,
@@ -174,7 +174,7 @@ fn compacted_reads(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> 
                 Request::Command(quorate_proto::quoratepb::command::Operation::Compact(request)),
                 Outcome::Answered(_),
             ) => acknowledged.push((call.completed_us, request.revision)),
-            (_, Outcome::Answered(Answer::Command { revision, .. } | Answer::Range { revision, .. })) => {
+            (_, Outcome::Answered(Observed::Command { revision, .. } | Observed::Range { revision, .. })) => {
                 known.push((call.completed_us, *revision));
             }
             _ => {}
@@ -248,7 +248,7 @@ mod tests {
             invoked_us,
             completed_us,
             command_id: Some(id),
-            outcome: Outcome::Answered(Answer::Command {
+            outcome: Outcome::Answered(Observed::Command {
                 revision: id as i64 + 1,
                 body: Body::Put(PutResponse::default()),
             }),
@@ -266,7 +266,7 @@ mod tests {
             invoked_us,
             completed_us,
             command_id: None,
-            outcome: Outcome::Answered(Answer::Range { revision, response }),
+            outcome: Outcome::Answered(Observed::Range { revision, response }),
         }
     }
 
@@ -302,7 +302,7 @@ mod tests {
     #[test]
     fn a_wrong_value_is_found() {
         let mut wrong = read(3, 0, 5);
-        if let Outcome::Answered(Answer::Range { response, .. }) = &mut wrong.outcome {
+        if let Outcome::Answered(Observed::Range { response, .. }) = &mut wrong.outcome {
             response.kvs[0].value = "9".into();
         }
         assert!(check(&log(), &[wrong]).is_err());

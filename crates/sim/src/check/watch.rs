@@ -13,7 +13,7 @@ const NAME: &str = "watch";
 
 /// Something a watcher was told.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum Delivered {
     /// Events, and the revision up to which the watcher has everything.
     Events {
         /// In the header.
@@ -33,7 +33,7 @@ pub struct WatchTrack {
     /// What it asked for; its `start_revision` is the first revision that it has a right to.
     pub spec: WatchSpec,
     /// What it was told, in order.
-    pub told: Vec<Told>,
+    pub told: Vec<Delivered>,
     /// Whether it must have everything by the end of the run.
     pub complete: bool,
 }
@@ -51,7 +51,7 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
     let mut next = track.spec.start_revision;
     for told in &track.told {
         match told {
-            Told::Events { revision, events } => {
+            Delivered::Events { revision, events } => {
                 let mut rest = &events[..];
                 while let Some(first) = rest.first() {
                     let main = first.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -76,14 +76,14 @@ pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
                 }
                 next = claimed(log, track, next, *revision).map_err(wrong)?;
             }
-            Told::Progress(revision) => {
+            Delivered::Progress(revision) => {
                 // A client goes on from there after a break: it would get events again, or some it never asked for.
                 if revision + 1 < next {
                     return Err(wrong(format!("progress to {revision} is told, {next} is next")));
                 }
                 next = claimed(log, track, next, *revision).map_err(wrong)?;
             }
-            Told::Compacted(revision) => {
+            Delivered::Compacted(revision) => {
                 if compacted_at_last < next.max(*revision) {
                     return Err(wrong(format!("told of a compaction at {revision}, {next} is next, none is known")));
                 }
@@ -173,52 +173,62 @@ mod tests {
         }
     }
 
-    fn events(log: &CommittedLog, revisions: &[i64]) -> Told {
+    fn events(log: &CommittedLog, revisions: &[i64]) -> Delivered {
         let mut events = Vec::new();
         for revision in revisions {
             events.extend(log.model().events_from(*revision).next().unwrap().1.iter().cloned());
         }
-        Told::Events { revision: *revisions.last().unwrap(), events }
+        Delivered::Events { revision: *revisions.last().unwrap(), events }
     }
 
-    fn judge(told: Vec<Told>) -> Result<(), Violation> {
+    fn check_deliveries(told: Vec<Delivered>) -> Result<(), Violation> {
         check(&log(), &WatchTrack { spec: spec(), told, complete: true })
     }
 
     #[test]
     fn everything_once_in_order_passes() {
         let log = log();
-        judge(vec![events(&log, &[2, 3]), Told::Progress(3), events(&log, &[4]), events(&log, &[5])]).unwrap();
+        check_deliveries(vec![events(&log, &[2, 3]), Delivered::Progress(3), events(&log, &[4]), events(&log, &[5])])
+            .unwrap();
     }
 
     #[test]
     fn dropped_repeated_late_and_torn_events_are_found() {
         let log = log();
-        assert!(judge(vec![events(&log, &[2]), events(&log, &[4, 5])]).is_err(), "dropped in the middle");
-        assert!(judge(vec![events(&log, &[2, 3, 4])]).is_err(), "dropped at the end");
-        assert!(judge(vec![events(&log, &[2, 3]), events(&log, &[3, 4, 5])]).is_err(), "repeated");
-        assert!(judge(vec![events(&log, &[3]), events(&log, &[2, 4, 5])]).is_err(), "out of order");
-        let Told::Events { revision, events: mut torn } = events(&log, &[2, 3, 4]) else { unreachable!() };
+        assert!(check_deliveries(vec![events(&log, &[2]), events(&log, &[4, 5])]).is_err(), "dropped in the middle");
+        assert!(check_deliveries(vec![events(&log, &[2, 3, 4])]).is_err(), "dropped at the end");
+        assert!(check_deliveries(vec![events(&log, &[2, 3]), events(&log, &[3, 4, 5])]).is_err(), "repeated");
+        assert!(check_deliveries(vec![events(&log, &[3]), events(&log, &[2, 4, 5])]).is_err(), "out of order");
+        let Delivered::Events { revision, events: mut torn } = events(&log, &[2, 3, 4]) else { unreachable!() };
         torn.pop();
-        assert!(judge(vec![Told::Events { revision, events: torn }, events(&log, &[5])]).is_err(), "torn revision");
+        assert!(
+            check_deliveries(vec![Delivered::Events { revision, events: torn }, events(&log, &[5])]).is_err(),
+            "torn revision"
+        );
     }
 
     #[test]
     fn a_claim_too_far_and_a_wrong_previous_value_are_found() {
         let log = log();
-        assert!(judge(vec![Told::Progress(2), events(&log, &[2, 3, 4, 5])]).is_err());
-        assert!(judge(vec![events(&log, &[2, 3]), Told::Progress(2), events(&log, &[4, 5])]).is_err(), "backwards");
-        let Told::Events { revision, events: mut wrong } = events(&log, &[2, 3, 4, 5]) else { unreachable!() };
+        assert!(check_deliveries(vec![Delivered::Progress(2), events(&log, &[2, 3, 4, 5])]).is_err());
+        assert!(
+            check_deliveries(vec![events(&log, &[2, 3]), Delivered::Progress(2), events(&log, &[4, 5])]).is_err(),
+            "backwards"
+        );
+        let Delivered::Events { revision, events: mut wrong } = events(&log, &[2, 3, 4, 5]) else { unreachable!() };
         wrong[2].prev_kv.as_mut().unwrap().value = "9".into();
-        assert!(judge(vec![Told::Events { revision, events: wrong.clone() }]).is_err());
+        assert!(check_deliveries(vec![Delivered::Events { revision, events: wrong.clone() }]).is_err());
         wrong[2].prev_kv = None;
-        assert!(judge(vec![Told::Events { revision, events: wrong }]).is_err(), "nothing was compacted");
+        assert!(
+            check_deliveries(vec![Delivered::Events { revision, events: wrong }]).is_err(),
+            "nothing was compacted"
+        );
     }
 
     #[test]
     fn a_compaction_that_never_was_is_found() {
         let log = log();
-        assert!(judge(vec![Told::Compacted(4), events(&log, &[4, 5])]).is_err());
+        assert!(check_deliveries(vec![Delivered::Compacted(4), events(&log, &[4, 5])]).is_err());
     }
 
     #[test]
@@ -228,6 +238,6 @@ mod tests {
         check(&log, &WatchTrack { spec: narrow.clone(), told: vec![events(&log, &[5])], complete: true }).unwrap();
         assert!(check(&log, &WatchTrack { spec: narrow, told: vec![events(&log, &[2, 5])], complete: true }).is_err());
         let filtered = WatchSpec { no_put: true, ..spec() };
-        check(&log, &WatchTrack { spec: filtered, told: vec![Told::Progress(5)], complete: true }).unwrap();
+        check(&log, &WatchTrack { spec: filtered, told: vec![Delivered::Progress(5)], complete: true }).unwrap();
     }
 }

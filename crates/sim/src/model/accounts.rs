@@ -180,7 +180,7 @@ impl Accounts {
     }
 
     /// Whether a caller may have a command carried out.
-    pub fn judge(
+    pub fn authorize(
         &self,
         caller: Option<&Caller>,
         operation: &Operation,
@@ -239,7 +239,7 @@ impl Accounts {
     }
 
     /// Whether a caller may read a range.
-    pub fn judge_range(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<(), AuthError> {
+    pub fn authorize_range(&self, caller: Option<&Caller>, request: &RangeRequest) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
         }

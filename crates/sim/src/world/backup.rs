@@ -1,7 +1,7 @@
-//! The continuous backup: the members upload to a depot that fails, while everything else does, and what is there afterwards is
+//! The continuous backup: the members upload to an object storage that fails, while everything else does, and what is there afterwards is
 //! restored and judged.
 //!
-//! Owns the members' turns and the depot. Invariant: whatever moment the objects promise is one that the cluster went through.
+//! Owns the members' turns and the object storage. Invariant: whatever moment the objects promise is one that the cluster went through.
 
 use super::{Phase, World};
 use crate::history::Violation;
@@ -9,12 +9,12 @@ use crate::plant::Plant;
 use crate::random::Random;
 use quorate_backup::base;
 use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Target, Wish};
-use quorate_backup::depot::Depot;
-use quorate_backup::memory_depot::{Fault, MemoryDepot};
+use quorate_backup::choice::{Selector, Target};
+use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::piece::Press;
 use quorate_backup::restore::{ReadError, Source};
 use quorate_backup::ship::{Member, Now, Shipper};
+use quorate_backup::storage::ObjectStorage;
 use quorate_node::api::Input;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
@@ -37,9 +37,9 @@ const TAMPERING_TICKS: u64 = 300;
 const RESTORED: usize = 3;
 const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 16 << 10, buffer_bytes: 1 << 10 };
 
-/// The depot, and who throws its dice.
+/// The object storage, and who throws its dice.
 pub(super) struct Backups {
-    depot: MemoryDepot,
+    storage: MemoryStorage,
     random: Random,
     run: u64,
     /// Whether objects were removed or cut behind the members' backs.
@@ -49,21 +49,21 @@ pub(super) struct Backups {
 impl Backups {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed ^ 0x6261_636b_0000_0000);
-        Self { depot: MemoryDepot::default(), random, run: seed + 1, is_tampered_with: false }
+        Self { storage: MemoryStorage::default(), random, run: seed + 1, is_tampered_with: false }
     }
 
     fn tamper(&mut self) {
-        let listed = self.depot.list("").expect("it lists");
+        let listed = self.storage.list("").expect("it lists");
         if listed.is_empty() {
             return;
         }
         let name = self.random.pick(&listed.iter().map(|object| &object.name).collect::<Vec<_>>()).to_string();
         let cut = self
-            .depot
+            .storage
             .contents(&name)
             .filter(|_| self.random.below(2) == 0)
             .map(|bytes| bytes.slice(..bytes.len() / 2));
-        self.depot.overwrite(&name, cut);
+        self.storage.overwrite(&name, cut);
         self.is_tampered_with = true;
     }
 }
@@ -75,7 +75,7 @@ fn command(operation: Operation) -> Input {
 impl World {
     /// Each tick: the member's part.
     pub(super) fn tend_backup(&mut self, member: usize) {
-        if !self.options.backup || !self.process(member).applier.is_at_rest() {
+        if !self.options.backup || !self.process(member).apply_loop.is_at_rest() {
             return;
         }
         let unix_s = (self.now_us * LAPSE / 1_000_000) as i64;
@@ -85,11 +85,11 @@ impl World {
             1 if is_failing => Fault::AnswerLost,
             _ => Fault::None,
         };
-        self.backups.depot.fail(fault);
+        self.backups.storage.fail(fault);
         if is_failing && self.backups.run % 2 == 1 && self.backups.random.below(TAMPERING_TICKS) == 0 {
             self.backups.tamper();
         }
-        let depot = self.backups.depot.clone();
+        let storage = self.backups.storage.clone();
         let ms = self.machines[member].clock_ms(self.now_us) * LAPSE;
         let ships_all = self.options.plant == Some(Plant::UploadUncommitted);
         let process = self.process(member);
@@ -126,10 +126,10 @@ impl World {
         });
 
         let now = Now { ms, unix_s, rank: member as u64, ..Now::default() };
-        let proposal = shipper.turn(now, &view, &depot).proposal;
+        let proposal = shipper.turn(now, &view, &storage).proposal;
         if shipper.wants_copy(now) {
             let press = &mut Press { key: None, random: StdRng::seed_from_u64(seed) };
-            let written = base::write(&depot, &order, 1, &process.applier.store.moment(), unix_s, press);
+            let written = base::write(&storage, &order, 1, &process.apply_loop.store.moment(), unix_s, press);
             shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
         if let Some(operation) = proposal {
@@ -143,10 +143,10 @@ impl World {
         view.running().map(|(_, mark)| (mark.index + 1, HELD_BYTES_MAX))
     }
 
-    /// Restores some of what the depot and the members promise.
-    pub(super) fn judge_backup(&mut self) -> Result<(), Violation> {
-        self.backups.depot.fail(Fault::None);
-        let runs = survey(&self.backups.depot).expect("it lists");
+    /// Restores some of what the object storage and the members promise.
+    pub(super) fn check_backup(&mut self) -> Result<(), Violation> {
+        self.backups.storage.fail(Fault::None);
+        let runs = survey(&self.backups.storage).expect("it lists");
         let Some(run) = runs.last() else { return Ok(()) };
         let stretches = run.sound().stretches();
         if !self.backups.is_tampered_with {
@@ -182,11 +182,11 @@ impl World {
     fn restore(&mut self, runs: &[Run], target: Target, is_promised: bool) -> Result<u64, Violation> {
         let failed = |what: String| Violation::new(NAME, format!("{target:?}: {what}"));
         let refused = |reason: String| if is_promised { Err(failed(reason)) } else { Ok(0) };
-        let plan = match Wish::new(target, 0).plan(runs) {
+        let plan = match Selector::new(target, 0).plan(runs) {
             Ok(plan) => plan,
             Err(reason) => return refused(reason),
         };
-        let source = Source::new(&self.backups.depot, None, &plan);
+        let source = Source::new(&self.backups.storage, None, &plan);
         let store =
             match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
                 Ok((store, _)) => store,

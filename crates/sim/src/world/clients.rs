@@ -4,7 +4,7 @@ use super::administrator::ADMINISTRATOR;
 use super::locks::LOCK_CLIENTS;
 use super::operator::OPERATOR;
 use super::{Event, Phase, World};
-use crate::history::{Answer, Call, Outcome, Request};
+use crate::history::{Call, Observed, Outcome, Request};
 use crate::hostile;
 use crate::random::Random;
 use crate::workload;
@@ -86,7 +86,7 @@ impl World {
             self.answer(call, Outcome::Refused);
             return;
         }
-        if self.machines[member].process.as_ref().is_some_and(|process| process.applier.is_quarantined()) {
+        if self.machines[member].process.as_ref().is_some_and(|process| process.apply_loop.is_quarantined()) {
             self.answer(call, Outcome::Refused);
             return;
         }
@@ -132,8 +132,8 @@ impl World {
         }
         self.trace.say(self.now_us, || format!("call {number} ends: {outcome:?}"));
         let (kind, revision) = match &outcome {
-            Outcome::Answered(Answer::Command { revision, .. } | Answer::Range { revision, .. }) => (1, *revision),
-            Outcome::Answered(Answer::Remaining(_)) => (2, 0),
+            Outcome::Answered(Observed::Command { revision, .. } | Observed::Range { revision, .. }) => (1, *revision),
+            Outcome::Answered(Observed::Remaining(_)) => (2, 0),
             Outcome::Rejected(_) => (3, 0),
             Outcome::Refused => (4, 0),
             Outcome::Unknown => (5, 0),

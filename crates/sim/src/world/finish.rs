@@ -126,7 +126,7 @@ impl World {
             .filter_map(|member| self.audit(member))
             .collect();
         durable::check(&self.log, &self.calls, if owed { &audits } else { &[] })?;
-        if self.options.backup { self.judge_backup() } else { Ok(()) }
+        if self.options.backup { self.check_backup() } else { Ok(()) }
     }
 
     /// Whether the cluster owes its clients anything in time. It does not once too many voters were broken for good and

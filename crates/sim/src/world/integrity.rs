@@ -88,8 +88,8 @@ impl World {
     /// A member is told that its store is wrong.
     pub(super) fn found_broken(&mut self, member: usize, reason: &str) {
         let process = self.machines[member].process.as_mut().expect("it runs");
-        if process.applier.has_others() {
-            process.applier.admit(Task::FoundBroken(reason.to_owned()));
+        if process.apply_loop.has_others() {
+            process.apply_loop.admit(Task::FoundBroken(reason.to_owned()));
             self.pass_on(member);
         }
     }
@@ -97,7 +97,7 @@ impl World {
     /// At start: a store that could not be opened whole is not to be trusted.
     pub(super) fn look_at_store(&mut self, member: usize) {
         let process = self.machines[member].process.as_mut().expect("it just started");
-        process.applier.begin();
+        process.apply_loop.begin();
         let applied = process.reader.applied_index();
         // What was not durable of a store that differs is made again from the log.
         self.machines[member].differs.take_if(|since| *since > applied);
@@ -110,7 +110,9 @@ impl World {
             machine.condemned
                 || !self.belongs(member)
                 || machine.process.as_ref().is_some_and(|process| {
-                    process.applier.is_at_rest() && machine.differs.is_none() && process.reader.own_alarms().is_empty()
+                    process.apply_loop.is_at_rest()
+                        && machine.differs.is_none()
+                        && process.reader.own_alarms().is_empty()
                 })
         })
     }

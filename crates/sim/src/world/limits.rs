@@ -65,7 +65,7 @@ impl World {
     pub(super) fn tend_limits(&mut self, member: usize) {
         let process = self.machines[member].process.as_mut().expect("it ticks");
         process.ticks += 1;
-        if !process.ticks.is_multiple_of(LOOK_TICKS) || process.applier.is_quarantined() {
+        if !process.ticks.is_multiple_of(LOOK_TICKS) || process.apply_loop.is_quarantined() {
             return;
         }
         self.compacted(member);

@@ -8,7 +8,7 @@ use super::clients::CALLS_MAX;
 use super::{Event, Phase, World};
 use crate::check::lease;
 use crate::check::lock::{GuardedWrite, Tenure};
-use crate::history::{Answer, Outcome, Request};
+use crate::history::{Observed, Outcome, Request};
 use crate::model::Body;
 use crate::random::Random;
 use crate::scenario::Scenario;
@@ -230,7 +230,7 @@ impl World {
                     client.until_us = 0;
                 }
             }
-            (_, Outcome::Rejected(Error::LeaseNotFound) | Outcome::Answered(Answer::Remaining(None))) => {
+            (_, Outcome::Rejected(Error::LeaseNotFound) | Outcome::Answered(Observed::Remaining(None))) => {
                 client.until_us = 0;
                 if let Some(held) = client.held {
                     tenures[held.tenure].until_us = tenures[held.tenure].until_us.min(now_us);
@@ -246,7 +246,7 @@ impl World {
                     tenures[held.tenure].until_us = client.until_us;
                 }
             }
-            (Step::Take, Outcome::Answered(Answer::Command { revision, body: Body::Txn(response) })) => {
+            (Step::Take, Outcome::Answered(Observed::Command { revision, body: Body::Txn(response) })) => {
                 let token = if response.succeeded { Some(*revision) } else { own_token(response, client.lease) };
                 if let Some(token) = token.filter(|_| now_us < client.until_us) {
                     let leaving = [Leaving::Delete, Leaving::Delete, Leaving::Delete, Leaving::Revoke, Leaving::Sleep];
@@ -262,7 +262,7 @@ impl World {
                     tenures.push(Tenure { client: call.client, token, from_us: now_us, until_us });
                 }
             }
-            (Step::Write, Outcome::Answered(Answer::Command { body: Body::Txn(response), .. }))
+            (Step::Write, Outcome::Answered(Observed::Command { body: Body::Txn(response), .. }))
                 if !response.succeeded =>
             {
                 self.counts.late_writes += 1;

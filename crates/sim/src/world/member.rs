@@ -15,7 +15,7 @@ use quorate_backup::ship::Shipper;
 use quorate_node::Node;
 use quorate_node::addresses::Addresses;
 use quorate_node::api::{Input, NodeConfig, NodeStatus, Persist};
-use quorate_node::apply::{Applier, Task};
+use quorate_node::apply::{ApplyLoop, Task};
 use quorate_node::wal::{Identity, Wal, WalConfig};
 use quorate_proto::etcdserverpb::{Member, RangeRequest};
 use quorate_proto::quoratepb::ConfState;
@@ -41,7 +41,7 @@ const MAINTAIN_BYTES: usize = 8 << 10;
 pub(super) struct Process {
     pub(super) node: Node,
     wal: Wal,
-    pub(super) applier: Applier<StoreWork>,
+    pub(super) apply_loop: ApplyLoop<StoreWork>,
     pub(super) reader: StoreReader,
     inbox: Vec<Input>,
     node_busy: bool,
@@ -95,7 +95,7 @@ pub(super) enum StoreWork {
 impl Process {
     /// Whether the store is not to be trusted, or some of its records cannot be read.
     pub(super) fn is_broken(&self) -> bool {
-        !self.applier.is_at_rest() || self.reader.corrupt_reason().is_some()
+        !self.apply_loop.is_at_rest() || self.reader.corrupt_reason().is_some()
     }
 }
 
@@ -179,10 +179,11 @@ impl World {
         let mut store = open(disk.clone(), "store", store_config, bootstrap(scenario.members, machine.table.as_ref()))?;
         let damaged_files = store.repair_files()?.len();
         let position = store.position();
-        let (mut wal, recovered, damage) = Wal::open_behind(disk, "wal", wal_config, identity, position.applied_index)?;
+        let (mut wal, recovered, damage) =
+            Wal::open_for_store(disk, "wal", wal_config, identity, position.applied_index)?;
         self.counts.files_done_without += damaged_files as u64 + u64::from(damage.is_some());
         recovered.check_whole("wal", (position.applied_index, position.applied_term), position.received_index)?;
-        let incarnation = wal.begin_life()?;
+        let incarnation = wal.next_incarnation()?;
         // The node mixes its id in the same way. Two voters must not draw the same patience for ever; three part anyway.
         let parts = self.options.members || self.options.integrity || (self.options.admin && self.options.rot);
         let jitter = if parts { id << 16 } else { 0 };
@@ -209,7 +210,7 @@ impl World {
             status: node.status(),
             node,
             wal,
-            applier: Applier::new(store, id),
+            apply_loop: ApplyLoop::new(store, id),
             reader,
             inbox: Vec::new(),
             node_busy: false,
@@ -343,8 +344,8 @@ impl World {
         if !persists.is_empty() {
             let _ = process.wal.append(&persists);
         }
-        let (is_at_rest, is_stalled) = (process.applier.is_at_rest(), process.applier.is_stalled());
-        let store = &mut process.applier.store;
+        let (is_at_rest, is_stalled) = (process.apply_loop.is_at_rest(), process.apply_loop.is_stalled());
+        let store = &mut process.apply_loop.store;
         match process.apply_task.take() {
             Some(Task::Install(_)) if may_begin && !is_stalled => {
                 let received = process.installing.take().expect("it waits for its turn");
@@ -372,10 +373,10 @@ impl World {
         // A disk that fails here ends the process too, only sooner.
         let mut written = process.wal.append(&persists).and_then(|()| process.wal.mark_clean());
         if let Some(writing) = process.checkpoint.take() {
-            written = written.and(process.applier.store.end_checkpoint(writing.write()).map(drop));
+            written = written.and(process.apply_loop.store.end_checkpoint(writing.write()).map(drop));
         }
-        if written.is_ok() && process.applier.is_at_rest() {
-            drop(process.applier.store.close());
+        if written.is_ok() && process.apply_loop.is_at_rest() {
+            drop(process.apply_loop.store.close());
         }
     }
 

@@ -41,7 +41,7 @@ impl World {
     /// Each tick: whether something could not be read.
     pub(super) fn look_for_damage(&mut self, member: usize) {
         let process = self.machines[member].process.as_ref().expect("it ticks");
-        if !process.applier.is_quarantined() && process.reader.doubt().is_some() {
+        if !process.apply_loop.is_quarantined() && process.reader.doubt().is_some() {
             self.look_at_damage(member);
         }
     }
@@ -62,7 +62,7 @@ impl World {
     /// Another member wants records.
     pub(super) fn lend_records(&mut self, member: usize, to: u64, request: &RecordsRequest) {
         let process = self.machines[member].process.as_ref().expect("it runs");
-        if process.applier.is_quarantined() {
+        if process.apply_loop.is_quarantined() {
             return;
         }
         let mut reply = process.reader.lend(request);

@@ -7,7 +7,7 @@
 use super::member::End;
 use super::operator::OPERATOR;
 use super::{Event, Pause, Thread, World};
-use crate::history::{Answer, Outcome, Request, Violation};
+use crate::history::{Observed, Outcome, Request, Violation};
 use crate::random::Random;
 use crate::scenario::Scenario;
 use quorate_node::api::Input;
@@ -217,7 +217,8 @@ impl World {
         if last.is_some_and(|call| self.open_calls.contains(&call)) {
             return;
         }
-        if last.is_some_and(|call| !matches!(self.calls[call].outcome, Outcome::Answered(Answer::Remaining(Some(_))))) {
+        if last.is_some_and(|call| !matches!(self.calls[call].outcome, Outcome::Answered(Observed::Remaining(Some(_)))))
+        {
             return self.found(Violation::new(
                 "progress",
                 format!("a renewal fails while all disks hang from {since_us} us on"),

@@ -143,13 +143,13 @@ impl World {
             if busy || receiver.arrived.is_some() || receiver.installing.is_some() {
                 return Ok(Progress::Refused);
             }
-            let mut sink = receiver.applier.store.receive().map_err(|error| (to, error))?;
+            let mut sink = receiver.apply_loop.store.receive().map_err(|error| (to, error))?;
             // Every other one as between members of which one does not know how.
             if self.options.integrity && number.is_multiple_of(2) {
                 let mut known = Known::default();
                 // And every fourth as from a sender that offers nothing.
                 let offer = if number.is_multiple_of(4) { &transfer.offer[..] } else { &[] };
-                sink.tell_own(offer, &mut |piece| known.take(&piece).is_ok());
+                sink.list_own(offer, &mut |piece| known.take(&piece).is_ok());
                 transfer.source = transfer.source.take().map(|source| source.without(known.finish()));
             }
             receiver.incoming = Some((number, sink));

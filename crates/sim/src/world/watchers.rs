@@ -3,7 +3,7 @@
 
 use super::member::End;
 use super::{Event, Phase, World};
-use crate::check::watch::{Told, WatchTrack};
+use crate::check::watch::{Delivered, WatchTrack};
 use crate::history::Violation;
 use crate::plant::Plant;
 use crate::random::Random;
@@ -95,13 +95,13 @@ impl WatchClient {
         self.watchers.iter().filter(|watcher| watcher.begun).map(|watcher| &watcher.track)
     }
 
-    fn take(&mut self, number: usize, told: Told) {
+    fn take(&mut self, number: usize, told: Delivered) {
         let watcher = &mut self.watchers[number];
         match &told {
-            Told::Events { revision, .. } | Told::Progress(revision) => {
+            Delivered::Events { revision, .. } | Delivered::Progress(revision) => {
                 watcher.next_revision = watcher.next_revision.max(revision + 1);
             }
-            Told::Compacted(revision) => watcher.next_revision = watcher.next_revision.max(*revision),
+            Delivered::Compacted(revision) => watcher.next_revision = watcher.next_revision.max(*revision),
         }
         watcher.track.told.push(told);
     }
@@ -357,7 +357,7 @@ impl World {
             }
             ToClient::Refused(watcher, WatchRefused::Compacted, revision) => {
                 client.watchers[watcher].waiting = false;
-                client.take(watcher, Told::Compacted(revision));
+                client.take(watcher, Delivered::Compacted(revision));
                 self.create_watcher(number, watcher);
             }
             ToClient::Refused(watcher, WatchRefused::EmptyRange, _) => {
@@ -386,7 +386,7 @@ impl World {
             Delivery::Progress { revision } => {
                 let watchers: Vec<usize> = client.ids.values().copied().collect();
                 for watcher in watchers {
-                    client.take(watcher, Told::Progress(revision));
+                    client.take(watcher, Delivered::Progress(revision));
                 }
                 return;
             }
@@ -402,10 +402,10 @@ impl World {
                         }
                     }
                 }
-                (watch_id, Told::Events { revision, events: decoded })
+                (watch_id, Delivered::Events { revision, events: decoded })
             }
-            Delivery::WatcherProgress { watch_id, revision } => (watch_id, Told::Progress(revision)),
-            Delivery::Compacted { watch_id, compact_revision } => (watch_id, Told::Compacted(compact_revision)),
+            Delivery::WatcherProgress { watch_id, revision } => (watch_id, Delivered::Progress(revision)),
+            Delivery::Compacted { watch_id, compact_revision } => (watch_id, Delivered::Compacted(compact_revision)),
             // The member cannot read its files: its clients go elsewhere.
             Delivery::Broken { .. } if self.options.rot || self.options.integrity => return self.break_watch(number),
             Delivery::Broken { .. } => {
@@ -419,7 +419,7 @@ impl World {
                 format!("client {number} is told of watcher id {watch_id}, which it has not: {told:?}"),
             ));
         };
-        let ended = matches!(told, Told::Compacted(_));
+        let ended = matches!(told, Delivered::Compacted(_));
         client.take(watcher, told);
         if ended {
             client.ids.remove(&watch_id);

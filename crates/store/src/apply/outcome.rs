@@ -4,7 +4,7 @@ use crate::apply::operation_counts::OperationCounts;
 use crate::apply::reply::{DeleteAnswer, PutAnswer, TxnAnswer};
 use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
-use crate::v2::Answer;
+use crate::v2::ChangeOutcome;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 
 /// The result of applying one log entry.
@@ -61,7 +61,7 @@ pub enum ReplyBody {
     /// All members after a membership change, sorted by id.
     Members(Vec<Member>),
     /// The reply to a change of the v2 tree.
-    V2(Box<Answer>),
+    V2(Box<ChangeOutcome>),
     /// A reply that consists only of the header.
     Done,
 }

@@ -62,7 +62,7 @@ impl KeyRange {
     }
 
     /// Returns the exclusive upper bound of the range, or `None` if the range has an open end.
-    pub(crate) fn first_behind(&self) -> Option<Bytes> {
+    pub(crate) fn exclusive_end(&self) -> Option<Bytes> {
         match &self.end {
             RangeEnd::Single => Some([&self.start[..], &[0]].concat().into()),
             RangeEnd::Open => None,

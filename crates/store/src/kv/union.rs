@@ -31,7 +31,7 @@ impl FromIterator<KeyRange> for KeyUnion {
 impl KeyUnion {
     /// Adds the keys of a range.
     pub fn add(&mut self, range: KeyRange) {
-        let end = range.first_behind();
+        let end = range.exclusive_end();
         self.add_span(range.start, end);
     }
 

@@ -123,7 +123,7 @@ impl Compaction {
             };
 
             if self.stage.is_none() {
-                core.compacted_revision.store(job.revision, Release);
+                core.pruned_revision.store(job.revision, Release);
                 self.jobs.pop_front();
                 self.rewrite = true;
             }

@@ -123,7 +123,7 @@ pub(crate) struct Core {
     /// The hashes that recent compactions computed.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
     /// The revision of the latest compaction whose unreachable versions have all been removed from the index.
-    pub(crate) compacted_revision: AtomicI64,
+    pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
     /// Twice the auth revision, plus 1 if auth is enabled. It is an atomic because every request reads it.

@@ -12,7 +12,7 @@ use quorate_proto::quoratepb::Checkpoint;
 #[derive(Clone)]
 pub struct Moment {
     pub(crate) snapshot: BuiltSnapshot,
-    pub(crate) compacted_revision: i64,
+    pub(crate) pruned_revision: i64,
 }
 
 impl Moment {
@@ -22,8 +22,8 @@ impl Moment {
     }
 
     /// The compaction up to which unreachable records were already forgotten; at most the checkpoint's. Below 1: none.
-    pub fn compacted_revision(&self) -> i64 {
-        self.compacted_revision
+    pub fn pruned_revision(&self) -> i64 {
+        self.pruned_revision
     }
 
     /// A pass over all records, in revision order. Those that a compaction made unreachable may be among them while it is

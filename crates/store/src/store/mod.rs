@@ -30,7 +30,7 @@ use crate::storage::export::Moment;
 use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
 pub use crate::storage::persist::BuiltSnapshot;
-use crate::storage::persist::{Home, Received, SnapshotSink};
+use crate::storage::persist::{Received, SnapshotSink, StoreFolder};
 use crate::storage::revlog::{RevLog, RevLogConfig};
 use crate::v2;
 use crate::watch::{EventRecord, WatchHub};
@@ -102,7 +102,7 @@ enum OnBroken {
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     config: StoreConfig,
-    pub(crate) home: Home,
+    pub(crate) home: StoreFolder,
     pub(crate) log: RevLog,
     pub(crate) core: Arc<Core>,
     hub: WatchHub,
@@ -152,7 +152,7 @@ impl Store {
         bootstrap: Bootstrap,
         on_broken: OnBroken,
     ) -> Result<Self, DiskError> {
-        let (home, checkpoint) = Home::open(disk.clone(), root)?;
+        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
         let is_new = checkpoint.is_none();
         if is_new {
             home.ensure_new()?;
@@ -196,7 +196,7 @@ impl Store {
             damage: Mutex::default(),
             installs: AtomicU64::new(0),
             compaction_hashes: Mutex::new(CompactionHashes::default()),
-            compacted_revision: AtomicI64::new(compact_revision),
+            pruned_revision: AtomicI64::new(compact_revision),
             v2_hub: v2::Hub::default(),
             v2_stats: v2::Stats::default(),
         });
@@ -460,7 +460,7 @@ impl Store {
 
     /// Returns a snapshot of the current state for a backup.
     pub fn moment(&self) -> Moment {
-        Moment { snapshot: self.snapshot(), compacted_revision: self.core.compacted_revision.load(Acquire) }
+        Moment { snapshot: self.snapshot(), pruned_revision: self.core.pruned_revision.load(Acquire) }
     }
 
     /// Begins to receive a snapshot into a separate folder. The current store stays in use.
@@ -485,7 +485,7 @@ impl Store {
 
         self.unfinished = None;
         self.compaction = Compaction::resume(state.compact_revision);
-        self.core.compacted_revision.store(state.compact_revision, Release);
+        self.core.pruned_revision.store(state.compact_revision, Release);
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
         {
@@ -570,7 +570,7 @@ fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<Alarm> {
 /// already read as they arrived.
 fn load(
     disk: &Arc<dyn Disk>,
-    home: &Home,
+    home: &StoreFolder,
     config: StoreConfig,
     checkpoint: &Checkpoint,
     ahead: Option<Loading>,

@@ -102,7 +102,7 @@ impl StoreReader {
         let view = self.core.state.read().view.clone();
         let broken: BTreeSet<u32> = wanted.values().map(|wanted| wanted.version.location.segment).collect();
         for segment in suspects.difference(&broken).filter_map(|id| view.segment(*id)) {
-            segment.condition().looked_through();
+            segment.condition().mark_examined();
         }
         let count = wanted.len();
         damage.wanted = wanted;
@@ -111,7 +111,7 @@ impl StoreReader {
             return Examined::Wanted(count);
         }
         self.core.is_whole_again();
-        self.hub.end_waits();
+        self.hub.resume_after_repair();
         Examined::Whole
     }
 
@@ -176,7 +176,7 @@ impl StoreReader {
             if !fits(&record, &wanted.key, &wanted.version) {
                 continue;
             }
-            let proven = segment.read_as_it_is(location).is_some_and(|broken| {
+            let proven = segment.read_raw(location).is_some_and(|broken| {
                 broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES]
                     || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
             });
@@ -190,7 +190,7 @@ impl StoreReader {
             segment.condition().patch(location.offset, record);
             damage.wanted.remove(&place);
             if damage.wanted.values().all(|wanted| wanted.version.location.segment != location.segment) {
-                segment.condition().looked_through();
+                segment.condition().mark_examined();
             }
         }
         repaired.left = damage.wanted.len();
@@ -198,7 +198,7 @@ impl StoreReader {
         drop(damage);
         if repaired.left == 0 {
             self.core.is_whole_again();
-            self.hub.end_waits();
+            self.hub.resume_after_repair();
         }
         repaired
     }

@@ -7,8 +7,8 @@
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use crate::storage::key_index::{KeyIndex, Version};
-use crate::storage::persist::Home;
-use crate::storage::revlog::{Found, Record, salvage};
+use crate::storage::persist::StoreFolder;
+use crate::storage::revlog::{Record, Salvaged, salvage};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
@@ -38,20 +38,20 @@ pub struct Salvage {
 impl Salvage {
     /// Reads the store below `root` once, to learn what is lost. Its checkpoint must be whole; `None`: there is no store.
     pub fn open(disk: Arc<dyn Disk>, root: &str) -> Result<Option<Self>, DiskError> {
-        let (home, checkpoint) = Home::open(disk.clone(), root)?;
+        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
         let Some(checkpoint) = checkpoint else { return Ok(None) };
         let folder = home.folder();
         let (mut index, mut lost, mut losses) = (KeyIndex::new(), Vec::new(), Losses::default());
         salvage(&*disk, &folder, &checkpoint.segments, checkpoint.revision, &mut |found| {
             let (revision, fields, is_there) = match found {
-                Found::Record { revision, deletion, fields, .. } => (revision, fields, !deletion),
-                Found::Lost { revision, deletion, fields } => {
+                Salvaged::Record { revision, deletion, fields, .. } => (revision, fields, !deletion),
+                Salvaged::Lost { revision, deletion, fields } => {
                     if !deletion {
                         lost.push((Bytes::copy_from_slice(fields.key), revision.main));
                     }
                     (revision, fields, false)
                 }
-                Found::Gap { path, offset, bytes } => {
+                Salvaged::Gap { path, offset, bytes } => {
                     losses.gaps.push((path, offset, bytes));
                     return Ok(());
                 }
@@ -90,15 +90,15 @@ impl Salvage {
     pub fn each(&self, take: &mut dyn FnMut(Record) -> Result<(), DiskError>) -> Result<(), DiskError> {
         let (segments, newest) = (&self.checkpoint.segments, self.checkpoint.revision);
         salvage(&*self.disk, &self.folder, segments, newest, &mut |found| match found {
-            Found::Record { revision, deletion, key_value, .. } => {
+            Salvaged::Record { revision, deletion, key_value, .. } => {
                 take(Record { revision, deletion, key_value: Bytes::copy_from_slice(key_value) })
             }
-            Found::Lost { revision, fields, .. } => {
+            Salvaged::Lost { revision, fields, .. } => {
                 let key = Bytes::copy_from_slice(fields.key);
                 let key_value = KeyValue { key, ..KeyValue::default() }.encode_to_vec().into();
                 take(Record { revision, deletion: true, key_value })
             }
-            Found::Gap { .. } => Ok(()),
+            Salvaged::Gap { .. } => Ok(()),
         })
     }
 }
@@ -149,7 +149,7 @@ mod tests {
     /// is there.
     fn saved(damaged: &[(i64, u64)]) -> (Losses, Vec<(String, i64)>) {
         let (disk, checkpoint) = written();
-        let (home, _) = Home::open(disk.clone(), "store").expect("a store");
+        let (home, _) = StoreFolder::open(disk.clone(), "store").expect("a store");
         for &(main, byte) in damaged {
             let mut paths = checkpoint.segments.iter().map(|segment| segment_path(&home.folder(), segment.id));
             let found = paths.find_map(|path| find(&disk, &path, main).map(|at| (path, at)));

@@ -6,7 +6,7 @@
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
-use crate::storage::persist::Home;
+use crate::storage::persist::StoreFolder;
 use crate::storage::revlog::{RevLog, RevLogConfig};
 use crate::store::FIRST_REVISION;
 use prost::Message;
@@ -19,7 +19,7 @@ const HISTORY: &str = "history";
 
 /// Takes records in revision order, and makes a store of them.
 pub struct StoreSeed {
-    home: Home,
+    home: StoreFolder,
     log: RevLog,
     digest: u64,
 }
@@ -27,7 +27,7 @@ pub struct StoreSeed {
 impl StoreSeed {
     /// Begins a store below `root`. What an earlier seed that was not finished left there is removed; a store is refused.
     pub fn begin(disk: Arc<dyn Disk>, root: &str, config: RevLogConfig) -> Result<Self, DiskError> {
-        let (home, checkpoint) = Home::open(disk.clone(), root)?;
+        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
         if checkpoint.is_some() {
             let source = std::io::Error::new(std::io::ErrorKind::AlreadyExists, "there is a store already");
             return Err(DiskError::io(root, source));
@@ -88,7 +88,7 @@ impl StoreSeed {
 
 /// Changes what a store that nobody has open says of itself, durably. `root` as it is given to [`crate::store::Store`].
 pub fn amend(disk: Arc<dyn Disk>, root: &str, change: impl FnOnce(&mut Checkpoint)) -> Result<Checkpoint, DiskError> {
-    let (mut home, checkpoint) = Home::open(disk, root)?;
+    let (mut home, checkpoint) = StoreFolder::open(disk, root)?;
     let Some(mut checkpoint) = checkpoint else {
         let source = std::io::Error::new(std::io::ErrorKind::NotFound, "there is no store");
         return Err(DiskError::io(root, source));

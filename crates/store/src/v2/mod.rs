@@ -39,7 +39,7 @@ pub const SECURITY: &[u8] = b"/2";
 
 /// What a change came to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ChangeOutcome {
     /// The tree's index behind it.
     pub index: u64,
     /// The event, or why there is none.

@@ -6,7 +6,7 @@ use super::history::History;
 use super::node::{Content, Depth, Node};
 use super::path::{DEPTH_MAX, ancestry, cleaned, is_too_deep, join, names, split};
 use super::record::member_path;
-use super::{Answer, Hub, KEYS, Stats};
+use super::{ChangeOutcome, Hub, KEYS, Stats};
 use bytes::Bytes;
 use quorate_proto::quoratepb::V2Change;
 use quorate_proto::quoratepb::v2_change::Method;
@@ -150,7 +150,7 @@ impl Tree {
     }
 
     /// Makes a change that a client asked for, and wakes whoever waits for it.
-    pub(crate) fn change(&mut self, change: &V2Change, hub: &Hub, stats: &Stats) -> Answer {
+    pub(crate) fn change(&mut self, change: &V2Change, hub: &Hub, stats: &Stats) -> ChangeOutcome {
         let path = cleaned(&change.path);
         let wanted = Wanted {
             path: &path,
@@ -172,7 +172,7 @@ impl Tree {
         };
         stats.count(action, done.is_ok());
         let outcome = done.map(|(event, removed)| self.record_event(event, removed.as_ref(), hub));
-        Answer { index: self.index, outcome }
+        ChangeOutcome { index: self.index, outcome }
     }
 
     /// Removes what was to die by `now_ns`, the earliest first.

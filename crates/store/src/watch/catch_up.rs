@@ -346,7 +346,7 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // `is_corrupt` was read under the lock that `end_waits` also takes, so the watcher cannot wait for a repair
+            // `is_corrupt` was read under the lock that `resume_after_repair` also takes, so the watcher cannot wait for a repair
             // that has already finished.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),

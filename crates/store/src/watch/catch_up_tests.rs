@@ -3,7 +3,7 @@
 //! case prints its seed.
 
 use super::tests::watching;
-use super::{Delivery, Keeper, StreamLimits, WatchHub, WatchSpec, WatchStream};
+use super::{Delivery, HistoryReader, StreamLimits, WatchHub, WatchSpec, WatchStream};
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::storage::revlog::RevLogConfig;
 use crate::store::{Bootstrap, Store, StoreConfig};
@@ -228,8 +228,8 @@ impl Client {
     }
 }
 
-fn work_through(keeper: Option<&Keeper>) {
-    while keeper.is_some_and(Keeper::work) {}
+fn work_through(keeper: Option<&HistoryReader>) {
+    while keeper.is_some_and(HistoryReader::work) {}
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn each_watcher_gets_its_events_once_and_in_order() {
                     progress.into_iter().for_each(|delivery| client.told(delivery, &world));
                 }
                 11 if random.one_in(4) => client.stream.interval_passed(),
-                12..15 => drop(keeper.as_ref().map(Keeper::work)),
+                12..15 => drop(keeper.as_ref().map(HistoryReader::work)),
                 _ => world.change(&mut random),
             }
         }

@@ -144,12 +144,12 @@ pub enum Delivery {
 
 /// A handle with which a background thread reads history for the watchers that are behind. It does not keep the store
 /// open.
-pub struct Keeper {
+pub struct HistoryReader {
     core: Weak<Core>,
     shared: Weak<Shared>,
 }
 
-impl Keeper {
+impl HistoryReader {
     /// Does one catch-up turn, which is a bounded amount of work. Returns whether there may be more to do.
     pub fn work(&self) -> bool {
         let hub = self.core.upgrade().zip(self.shared.upgrade());
@@ -163,12 +163,12 @@ impl WatchHub {
         Self { core, shared: Arc::new(shared) }
     }
 
-    /// Returns a keeper, on which the caller runs [`Keeper::work`] in a dedicated thread. The hub invokes `call`, from
+    /// Returns a keeper, on which the caller runs [`HistoryReader::work`] in a dedicated thread. The hub invokes `call`, from
     /// any thread, when there is work; `call` must not block. Without a keeper, each stream reads the history that it
     /// needs when it is asked for events.
-    pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> Keeper {
+    pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> HistoryReader {
         self.shared.registry.lock().keeper = Some(call);
-        Keeper { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }
+        HistoryReader { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }
     }
 
     /// Runs `work` under the registry's lock, then calls the wake callbacks that `work` collected. They run after the
@@ -223,8 +223,8 @@ impl WatchHub {
     }
 
     /// Resumes the watchers that wait for broken records. Call it when the records can be read again.
-    pub(crate) fn end_waits(&self) {
-        self.with(Registry::end_waits);
+    pub(crate) fn resume_after_repair(&self) {
+        self.with(Registry::resume_after_repair);
     }
 
     /// Notifies the hub that a snapshot at `revision` replaced the store. Watchers read the changes that they missed

@@ -37,7 +37,7 @@ struct Entry {
 
 impl Entry {
     fn new(range: &KeyRange, address: Address) -> Self {
-        Self { start: range.start.clone(), end: range.first_behind().map_or(End::Open, End::Before), address }
+        Self { start: range.start.clone(), end: range.exclusive_end().map_or(End::Open, End::Before), address }
     }
 }
 

@@ -377,14 +377,14 @@ impl Registry {
     /// history.
     pub(super) fn reset(&mut self, revision: i64) {
         self.leave_behind(revision);
-        self.end_waits();
+        self.resume_after_repair();
         for stream in self.streams.values_mut() {
             stream.wake_once(&mut self.woken);
         }
     }
 
     /// Resumes the watchers that waited for the repair of a broken record.
-    pub(super) fn end_waits(&mut self) {
+    pub(super) fn resume_after_repair(&mut self) {
         for address in std::mem::take(&mut self.lists.stuck) {
             if let Some(Stage::Stuck(from)) = self.stage_of(address) {
                 self.line_up(address, from);

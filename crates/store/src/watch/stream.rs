@@ -108,13 +108,17 @@ impl WatchStream {
     ///
     /// This call reads previous values from disk. It also reads history if the hub has no keeper ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
-        self.next_apart(bytes_max, &|_| false).1
+        self.next_with_large(bytes_max, &|_| false).1
     }
 
     /// Works like [`Self::next`], but returns large events separately and not yet encoded. This applies to the watchers
     /// for which `takes_parts` returns true, which are those that accept fragmented responses. The caller must send the
     /// large events before the deliveries.
-    pub fn next_apart(&self, bytes_max: usize, takes_parts: &dyn Fn(i64) -> bool) -> (Vec<LargeEvents>, Vec<Delivery>) {
+    pub fn next_with_large(
+        &self,
+        bytes_max: usize,
+        takes_parts: &dyn Fn(i64) -> bool,
+    ) -> (Vec<LargeEvents>, Vec<Delivery>) {
         loop {
             let mut taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
             let mut large = Vec::new();
@@ -178,7 +182,7 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // `corrupt` is read under the lock that `end_waits` also takes, so the watcher cannot wait for a repair
+            // `corrupt` is read under the lock that `resume_after_repair` also takes, so the watcher cannot wait for a repair
             // that has already finished.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),

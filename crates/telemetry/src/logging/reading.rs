@@ -1,7 +1,7 @@
 //! Output that somebody reads as it comes: a terminal, a pipe, the socket of a collector.
 //!
 //! Owns what a reader that stands still has missed. The invariants: such a reader holds the process up once, for
-//! [`PATIENCE`]; lines stay whole, and the first one after a gap says how many are missing.
+//! [`TIMEOUT`]; lines stay whole, and the first one after a gap says how many are missing.
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -12,8 +12,8 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::OpenOptionsExt;
 
 /// How long a reader that has always read is waited for.
-const PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-const NO_PATIENCE: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
+const TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const NO_WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 /// A pipe that is ready has room for so much: a write of more could wait.
 const PIECE_BYTES: usize = 4_096;
 
@@ -74,9 +74,9 @@ impl ReadOutput {
     fn send(&self, state: &mut State, text: &[u8]) -> Sent {
         let mut left = text;
         while !left.is_empty() {
-            let patience = if state.stands_still { &NO_PATIENCE } else { &PATIENCE };
+            let timeout = if state.stands_still { &NO_WAIT } else { &TIMEOUT };
             // The signal of a CPU profile must not pass for a reader that stands still.
-            let polled = retry_on_intr(|| poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(patience)));
+            let polled = retry_on_intr(|| poll(&mut [PollFd::new(&self.file, PollFlags::OUT)], Some(timeout)));
             let is_ready = matches!(polled, Ok(1..));
             let piece = &left[..left.len().min(PIECE_BYTES)];
             match if is_ready { (&self.file).write(piece) } else { Err(ErrorKind::WouldBlock.into()) } {

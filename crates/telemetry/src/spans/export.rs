@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 /// OpenTelemetry's variables for what the collector wants to be told with each request, a key for example: `NAME=VALUE`s with
 /// commas in between.
@@ -104,13 +103,13 @@ struct Exporter {
 
 impl Exporter {
     /// Sends the batch and empties it.
-    async fn export(&mut self, batch: &mut Vec<Span>, patience: Duration) {
+    async fn export(&mut self, batch: &mut Vec<Span>, timeout: Duration) {
         let count = batch.len() as u64;
         let request = framed(&otlp::request(&self.config, batch));
         batch.clear();
-        let result = match timeout(patience, self.send(request)).await {
+        let result = match tokio::time::timeout(timeout, self.send(request)).await {
             Ok(result) => result,
-            Err(_) => Err(anyhow::anyhow!("no answer within {patience:?}")),
+            Err(_) => Err(anyhow::anyhow!("no answer within {timeout:?}")),
         };
         match result {
             Ok(()) => {

@@ -134,19 +134,19 @@ impl FollowedCommands {
 
     /// Consensus took these commands up.
     pub fn taken(&self, ids: impl IntoIterator<Item = u64>) {
-        self.tell(ids, |moments, now| moments.taken = now);
+        self.record(ids, |moments, now| moments.taken = now);
     }
 
     /// The entry that holds these commands was applied, which took this long.
     pub fn applied(&self, ids: impl IntoIterator<Item = u64>, took: std::time::Duration) {
         let nanoseconds = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        self.tell(ids, |moments, now| {
+        self.record(ids, |moments, now| {
             moments.applying = now.saturating_sub(nanoseconds);
             moments.applied = now;
         });
     }
 
-    fn tell(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut Moments, u64)) {
+    fn record(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut Moments, u64)) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }

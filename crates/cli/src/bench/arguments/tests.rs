@@ -79,10 +79,10 @@ fn connections_follow_from_those_who_use_them() {
 #[test]
 fn each_work_has_its_options() {
     let range = |consistency, extent, answer| Work::Range { consistency, extent, answer };
-    assert_eq!(load("range").0, range(Consistency::Linearizable, Extent::Key, Answer::Pairs));
+    assert_eq!(load("range").0, range(Consistency::Linearizable, Extent::Key, RangeContent::Pairs));
     assert_eq!(
         load("range --consistency s --prefix --limit 500 --count-only").0,
-        range(Consistency::Serializable, Extent::Prefix { limit: 500 }, Answer::Count)
+        range(Consistency::Serializable, Extent::Prefix { limit: 500 }, RangeContent::Count)
     );
     assert_eq!(load("lease --ttl 5").0, Work::Lease { ttl_s: 5 });
     assert_eq!(

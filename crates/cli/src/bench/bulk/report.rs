@@ -13,7 +13,7 @@ use quorate_go_compat::counted;
 use serde_json::{Value, json};
 
 /// What the rounds found.
-pub(crate) struct Found {
+pub(crate) struct Results {
     caption: String,
     /// The programs' names.
     names: Vec<String>,
@@ -22,7 +22,7 @@ pub(crate) struct Found {
 }
 
 /// Runs the whole plan.
-pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Found> {
+pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Results> {
     let names: Vec<String> = plan.binaries.iter().map(|binary| binary.display().to_string()).collect();
     let mut runs = vec![Vec::new(); names.len()];
     for round in 1..=plan.rounds {
@@ -34,10 +34,10 @@ pub(crate) async fn run(plan: &Plan, progress: &Progress) -> anyhow::Result<Foun
     let value_size = plan.load.shape.value_size;
     let chore = plan.chore.to_possible_value().expect("every chore has a name");
     let caption = format!("{}: {}, values of {value_size} bytes", chore.get_name(), counted(plan.keys, "key"));
-    Ok(Found { caption, names, runs })
+    Ok(Results { caption, names, runs })
 }
 
-impl Found {
+impl Results {
     fn lines(&self) -> Vec<Line> {
         let runs: Vec<_> = self.runs.iter().map(Vec::as_slice).collect();
         let figures = runs[0][0].iter().enumerate();
@@ -51,17 +51,17 @@ impl Found {
 }
 
 /// For a terminal.
-pub(crate) fn text(found: &Found) -> String {
+pub(crate) fn text(found: &Results) -> String {
     format!("{}\n\n{}", found.caption, found.table().text())
 }
 
 /// For a page.
-pub(crate) fn markdown(found: &Found) -> String {
+pub(crate) fn markdown(found: &Results) -> String {
     format!("{}\n\n{}", found.caption, found.table().markdown())
 }
 
 /// For programs.
-pub(crate) fn json(found: &Found) -> Value {
+pub(crate) fn json(found: &Results) -> Value {
     let figures = found.lines().into_iter().map(|line| {
         let spreads: Vec<Value> = line.spreads.into_iter().map(Spread::json).collect();
         json!({"figure": line.name, "programs": spreads, "ratio": Spread::json(line.ratio)})
@@ -73,11 +73,11 @@ pub(crate) fn json(found: &Found) -> Value {
 mod tests {
     use super::*;
 
-    fn found(programs: usize) -> Found {
+    fn found(programs: usize) -> Results {
         let run = |value| vec![Figure { name: "backup", unit: "s", value }];
         let runs = vec![vec![run(1.0), run(2.0), run(6.0)], vec![run(2.0), run(2.0), run(3.0)]];
         let names = ["a", "b"].map(str::to_owned).into_iter().take(programs).collect();
-        Found { caption: "snapshot".to_owned(), names, runs: runs.into_iter().take(programs).collect() }
+        Results { caption: "snapshot".to_owned(), names, runs: runs.into_iter().take(programs).collect() }
     }
 
     #[test]

@@ -7,14 +7,14 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::Reply;
+use crate::ctl::print::Printable;
 
 /// `alarm list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("alarm list command accepts no arguments")?;
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(request(AlarmAction::Get, pb::AlarmMember::default())).await?;
-    printer.print(Reply::AlarmList(&reply))
+    printer.print(Printable::AlarmList(&reply))
 }
 
 /// `alarm disarm`
@@ -29,7 +29,7 @@ pub(crate) async fn disarm(mut run: Invocation) -> Result<(), Failure> {
         let reply = client.call(request(AlarmAction::Deactivate, alarm), deadline).await?;
         cleared.alarms.extend(reply.alarms);
     }
-    printer.print(Reply::AlarmList(&cleared))
+    printer.print(Printable::AlarmList(&cleared))
 }
 
 /// What asks for, or changes, an alarm; the default stands for all.

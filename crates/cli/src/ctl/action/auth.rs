@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::ctl::client::{Client, Deadline};
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Reply, write_out};
+use crate::ctl::print::{Printable, write_out};
 
 const ROOT: &str = "root";
 const ROOT_LACKS_ROLE: &str = "etcdserver: root user does not have root role";
@@ -17,7 +17,7 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("auth status command does not accept any arguments")?;
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::AuthStatusRequest {}).await?;
-    printer.print(Reply::AuthStatus(&reply))
+    printer.print(Printable::AuthStatus(&reply))
 }
 
 /// `auth enable`

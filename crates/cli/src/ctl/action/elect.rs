@@ -12,7 +12,7 @@ use super::queue::await_turn;
 use crate::ctl::client::{Client, Session};
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Printer, Reply};
+use crate::ctl::print::{Printable, Printer};
 
 /// `elect`
 pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
@@ -48,7 +48,7 @@ async fn campaign(mut client: Client, printer: Printer, name: &str, proposal: &s
         () = interrupt.wait() => Err(canceled()),
     };
     let result = match turn {
-        Ok(Some((place, own))) => match printer.print(Reply::Get(&own)) {
+        Ok(Some((place, own))) => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
@@ -69,6 +69,10 @@ async fn observe(client: Client, printer: Printer, name: &str) -> Result<(), Fai
     let mut observer = Observer::new(client, Queue::new(&word::bytes(name)));
     loop {
         let (header, leader) = observer.next().await?;
-        printer.print(Reply::Get(&RangeResponse { header: Some(header), kvs: vec![leader], ..Default::default() }))?;
+        printer.print(Printable::Get(&RangeResponse {
+            header: Some(header),
+            kvs: vec![leader],
+            ..Default::default()
+        }))?;
     }
 }

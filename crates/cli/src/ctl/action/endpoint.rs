@@ -18,7 +18,7 @@ use crate::ctl::client::{Call, Client};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::invocation::{Invocation, printer};
-use crate::ctl::print::{EndpointHealth, Format, Reply, write_out};
+use crate::ctl::print::{EndpointHealth, Format, Printable, write_out};
 use crate::ctl::settings::Settings;
 use quorate_go_compat::{duration_text, parse_uint};
 
@@ -69,14 +69,14 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
     let printer = printer(&settings);
     if settings.format == Format::Simple {
         for health in &healths {
-            let line = printer.render(Reply::EndpointHealth(std::slice::from_ref(health)))?;
+            let line = printer.render(Printable::EndpointHealth(std::slice::from_ref(health)))?;
             match health.error {
                 None => write_out(&line)?,
                 Some(_) => eprint!("{}", String::from_utf8_lossy(&line)),
             }
         }
     } else {
-        printer.print(Reply::EndpointHealth(&healths))?;
+        printer.print(Printable::EndpointHealth(&healths))?;
     }
     if healths.iter().any(|health| health.error.is_some()) {
         return Err(Failure::failed("unhealthy cluster"));
@@ -112,7 +112,7 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
         // Reasons name times and addresses; only who is well and who is not is news.
         let news: Vec<bool> = state.iter().map(Option::is_none).collect();
         if shown.as_ref() != Some(&news) {
-            printer.print(Reply::EndpointHealth(&healths))?;
+            printer.print(Printable::EndpointHealth(&healths))?;
             if settings.format == Format::Simple {
                 write_out(format!("cluster is {word}\n").as_bytes())?;
             }
@@ -196,7 +196,7 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    printer(&settings).print(Reply::EndpointStatus(&replies))?;
+    printer(&settings).print(Printable::EndpointStatus(&replies))?;
     if failed { Err(Failure::failed("")) } else { Ok(()) }
 }
 
@@ -223,7 +223,7 @@ pub(crate) async fn hash_kv(mut run: Invocation) -> Result<(), Failure> {
             }
         }
     }
-    printer(&settings).print(Reply::EndpointHashKv(&replies))?;
+    printer(&settings).print(Printable::EndpointHashKv(&replies))?;
     last_failure.map_or(Ok(()), Err)
 }
 

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Format, Reply, write_out};
+use crate::ctl::print::{Format, Printable, write_out};
 use crate::ctl::watch_reply::WatchReply;
 use quorate_go_compat::{quote, word};
 
@@ -38,7 +38,7 @@ pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
         start_revision = compact_revision + 1;
     }
     if printer.format != Format::Simple {
-        return printer.print(Reply::Watch(&WatchReply { header: Some(newest), events, ..Default::default() }));
+        return printer.print(Printable::Watch(&WatchReply { header: Some(newest), events, ..Default::default() }));
     }
     write_out(events.iter().map(line).collect::<String>().as_bytes())
 }

@@ -11,7 +11,7 @@ use super::replace::change;
 use crate::ctl::client::Client;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::Reply;
+use crate::ctl::print::Printable;
 use crate::ctl::settings::Settings;
 
 /// A member that takes longer to list the members counts as silent.
@@ -56,7 +56,7 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
     for id in ids {
         let reply = change(&mut client, pb::MemberRemoveRequest { id }).await?;
         let list = pb::MemberListResponse { header: reply.header, members: reply.members };
-        printer.print(Reply::MemberChanged(id, "removed from", &list))?;
+        printer.print(Printable::MemberChanged(id, "removed from", &list))?;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use super::revision::{point, revision_of};
 use crate::ctl::client::{Client, Deadline};
 use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::invocation::{Invocation, printer};
-use crate::ctl::print::{Format, Printer, Reply};
+use crate::ctl::print::{Format, Printable, Printer};
 use crate::point::Point;
 use crate::restored::Restored;
 use quorate_backup::choice::Target;
@@ -50,7 +50,7 @@ async fn get_from_backup(mut run: Invocation, at: Option<Point>) -> Result<(), F
     let at = at.or_else(|| (request.revision > 0).then_some(Point::Revision(request.revision)));
     let printer = printer(&*run.settings()?);
     let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
-    outcome.tell_notes();
+    outcome.print_notes();
     let reply = restored.range(&pb::RangeRequest { revision: 0, ..request }).map_err(anyhow::Error::from)?;
     print_range(&run, printer, &reply)
 }
@@ -79,7 +79,7 @@ fn print_range(run: &Invocation, printer: Printer, reply: &pb::RangeResponse) ->
     if values_only && printer.format != Format::Simple {
         return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
     }
-    Printer { values_only, ..printer }.print(Reply::Get(reply))
+    Printer { values_only, ..printer }.print(Printable::Get(reply))
 }
 
 /// Collects a range that comes in parts.
@@ -94,9 +94,9 @@ async fn range_stream(
     let receive_bytes_max = client.settings().receive_bytes_max;
     let mut service = KvClient::new(channel).max_decoding_message_size(receive_bytes_max);
     let parts = service.range_stream(request).await;
-    let mut parts = parts.map_err(|status| client.judge(&status, deadline))?.into_inner();
+    let mut parts = parts.map_err(|status| client.classify(&status, deadline))?.into_inner();
     let mut whole = pb::RangeResponse::default();
-    while let Some(part) = parts.message().await.map_err(|status| client.judge(&status, deadline))? {
+    while let Some(part) = parts.message().await.map_err(|status| client.classify(&status, deadline))? {
         let Some(part) = part.range_response else { continue };
         whole.kvs.extend(part.kvs);
         whole.header = part.header.or(whole.header);
@@ -214,7 +214,7 @@ pub(crate) async fn put(mut run: Invocation) -> Result<(), Failure> {
     let request = put_request(&run.values, ValueSource::StandardInput)?;
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(request).await?;
-    printer.print(Reply::Put(&reply))
+    printer.print(Printable::Put(&reply))
 }
 
 /// Reads the words and flags of `put`, and its value.
@@ -261,7 +261,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     allow_second_thoughts(&run.values);
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(request).await?;
-    printer.print(Reply::Delete(&reply))
+    printer.print(Printable::Delete(&reply))
 }
 
 /// Warns whoever deletes between two keys without `--range`, and gives time to interrupt the program.

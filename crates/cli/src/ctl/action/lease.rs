@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::ctl::client::{Client, KeepAlive, NO_LEASE};
 use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Format, Reply, write_out};
+use crate::ctl::print::{Format, Printable, write_out};
 use quorate_go_compat::{lease_text, parse_int};
 
 /// Replies that wait to be printed at the most.
@@ -26,7 +26,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::LeaseGrantRequest { ttl, id: 0 }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to grant lease ({error})")))?;
-    printer.print(Reply::LeaseGrant(&reply))
+    printer.print(Printable::LeaseGrant(&reply))
 }
 
 /// `lease revoke`
@@ -35,7 +35,7 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::LeaseRevokeRequest { id: lease }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to revoke lease ({error})")))?;
-    printer.print(Reply::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
+    printer.print(Printable::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }
 
 /// `lease timetolive`
@@ -49,14 +49,14 @@ pub(crate) async fn time_to_live(mut run: Invocation) -> Result<(), Failure> {
     let with_keys = run.values.is_set("keys");
     let reply =
         client.call(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys }, None).await.map_err(unanswered)?;
-    printer.print(Reply::LeaseTimeToLive { with_keys, reply: &reply })
+    printer.print(Printable::LeaseTimeToLive { with_keys, reply: &reply })
 }
 
 /// `lease list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     let reply = client.call(pb::LeaseLeasesRequest {}, None).await.map_err(unanswered)?;
-    printer.print(Reply::LeaseList(&reply))
+    printer.print(Printable::LeaseList(&reply))
 }
 
 /// `lease keep-alive`
@@ -67,7 +67,7 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
         let mut renewals = KeepAlive::new(client, lease);
         let reply = renewals.renew(None).await.map_err(unanswered)?;
         if reply.ttl > 0 {
-            return printer.print(Reply::LeaseKeepAlive(&reply));
+            return printer.print(Printable::LeaseKeepAlive(&reply));
         }
         return Err(Failure::new(failure::CONNECTION, NO_LEASE));
     }
@@ -75,7 +75,7 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
     // Apart from what prints: it would wait for a reader that stands still, and the lease would end.
     let renewing = tokio::spawn(renew(client, lease, renewed));
     while let Some(reply) = replies.recv().await {
-        printer.print(Reply::LeaseKeepAlive(&reply))?;
+        printer.print(Printable::LeaseKeepAlive(&reply))?;
     }
     renewing.await.unwrap_or_else(|_| Err(Failure::new(failure::INTERRUPTED, "the renewals broke off")))?;
     match printer.format {

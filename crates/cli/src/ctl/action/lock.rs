@@ -11,7 +11,7 @@ use crate::ctl::client::{Client, Session};
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
-use crate::ctl::print::Reply;
+use crate::ctl::print::Printable;
 use quorate_go_compat::word;
 use quorate_store::kv::lock_queue::Place;
 
@@ -35,7 +35,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
         () = interrupt.wait() => Err(canceled()),
     };
     let result = match turn {
-        Ok(Some((place, own))) if command.is_empty() => match printer.print(Reply::Get(&own)) {
+        Ok(Some((place, own))) if command.is_empty() => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::ctl::client::check_names;
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::Reply;
+use crate::ctl::print::Printable;
 use quorate_go_compat::parse_uint;
 
 /// `member add`
@@ -27,7 +27,7 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     check_urls(&peer_urls)?;
     let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, auto_promote, replaces: 0 };
     let reply = client.ask(request).await?;
-    printer.print(Reply::MemberAdd { name: &name, reply: &reply })
+    printer.print(Printable::MemberAdd { name: &name, reply: &reply })
 }
 
 /// What to say to too many words, among which there may be URLs whose flag was forgotten.
@@ -48,7 +48,7 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     };
     let (mut client, printer) = run.client().await?;
     let reply = client.ask(pb::MemberListRequest { linearizable }).await?;
-    printer.print(Reply::MemberList(&reply))
+    printer.print(Printable::MemberList(&reply))
 }
 
 /// `member promote`
@@ -56,7 +56,7 @@ pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
     let pb::MemberPromoteResponse { header, members } = client.ask(pb::MemberPromoteRequest { id: member }).await?;
-    printer.print(Reply::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
+    printer.print(Printable::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
 
 /// `member remove`
@@ -64,7 +64,7 @@ pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
     let pb::MemberRemoveResponse { header, members } = client.ask(pb::MemberRemoveRequest { id: member }).await?;
-    printer.print(Reply::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
+    printer.print(Printable::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
 
 /// `member update`
@@ -75,7 +75,7 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     check_urls(&peer_ur_ls)?;
     let pb::MemberUpdateResponse { header, members } =
         client.ask(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
-    printer.print(Reply::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
+    printer.print(Printable::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 
 fn member_word(run: &Invocation) -> Result<u64, Failure> {

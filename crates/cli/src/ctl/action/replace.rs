@@ -14,12 +14,12 @@ use super::member::{check_urls, member_id, peer_urls};
 use crate::ctl::client::{Call, Client};
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Printer, Reply};
+use crate::ctl::print::{Printable, Printer};
 
 /// How long the old member may stay on the list once the new one has its vote.
-const SECOND_HALF_PATIENCE: Duration = Duration::from_secs(2);
+const SECOND_HALF_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change is asked for again that is refused with this: a member judges by connections of five seconds.
-const HEALTHY_PATIENCE: Duration = Duration::from_secs(15);
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// How often the members are asked whether the new one has its vote.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -34,10 +34,10 @@ pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
     let id = member_id(id)?;
     let name = name.clone();
     let peer_urls = peer_urls(&run)?;
-    let (resumes, patience) = (run.values.is_set("resume"), run.values.duration("wait"));
+    let (resumes, timeout) = (run.values.is_set("resume"), run.values.duration("wait"));
     let (client, printer) = run.client().await?;
     check_urls(&peer_urls)?;
-    Replacement { client, printer, id, name, peer_urls, resumes, patience, cluster_id: 0 }.run().await
+    Replacement { client, printer, id, name, peer_urls, resumes, timeout, cluster_id: 0 }.run().await
 }
 
 struct Replacement {
@@ -48,7 +48,7 @@ struct Replacement {
     peer_urls: Vec<String>,
     /// Whether the caller says that a learner with these URLs was added by an earlier run of the same command.
     resumes: bool,
-    patience: Duration,
+    timeout: Duration,
     /// The cluster that answered first.
     cluster_id: u64,
 }
@@ -66,7 +66,7 @@ impl Replacement {
             // It has yet to be started, and what it must be started with may be lost with the earlier run.
             let (header, member, members) = (list.header, Some(new.clone()), list.members.clone());
             let reply = pb::MemberAddResponse { header, member, members };
-            self.printer.print(Reply::MemberAdd { name: &self.name, reply: &reply })?;
+            self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
         }
         match (old, holder) {
             (None, None) => {
@@ -90,7 +90,7 @@ impl Replacement {
                 self.remove().await?;
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
                 // It may be the one that was asked so far, and still answer for a moment: the next change is for the others.
-                while self.look_patiently().await?.header.unwrap_or_default().member_id == self.id {
+                while self.list_until_answered().await?.header.unwrap_or_default().member_id == self.id {
                     self.client.leave_endpoint();
                     sleep(LOOK_INTERVAL).await;
                 }
@@ -150,7 +150,7 @@ impl Replacement {
     }
 
     /// Looks until somebody answers.
-    async fn look_patiently(&mut self) -> Result<pb::MemberListResponse, Failure> {
+    async fn list_until_answered(&mut self) -> Result<pb::MemberListResponse, Failure> {
         let until = Instant::now() + SILENCE_MAX;
         loop {
             let error = match self.look().await {
@@ -178,25 +178,25 @@ impl Replacement {
         let peer_ur_ls = self.peer_urls.clone();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
         let reply = change(&mut self.client, request).await?;
-        self.printer.print(Reply::MemberAdd { name: &self.name, reply: &reply })?;
+        self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
         Ok(reply.member.unwrap_or_default().id)
     }
 
     async fn remove(&mut self) -> Result<(), Failure> {
         let reply = change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await?;
         let list = pb::MemberListResponse { header: reply.header, members: reply.members };
-        self.printer.print(Reply::MemberChanged(self.id, "removed from", &list))
+        self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
     }
 
     /// The new member has its vote. The old one goes by the same change, of which the second half may still be under way. If it
     /// does not and the new one was added here, nobody else went for it (somebody promoted it, or the server knows no
     /// replacements): then the old one is removed here.
     async fn see_off(&mut self, was_added_here: bool) -> Result<(), Failure> {
-        let until = Instant::now() + SECOND_HALF_PATIENCE;
+        let until = Instant::now() + SECOND_HALF_TIMEOUT;
         loop {
-            let list = self.look_patiently().await?;
+            let list = self.list_until_answered().await?;
             if list.members.iter().all(|member| member.id != self.id) {
-                return self.printer.print(Reply::MemberChanged(self.id, "removed from", &list));
+                return self.printer.print(Printable::MemberChanged(self.id, "removed from", &list));
             }
             if Instant::now() < until {
                 sleep(LOOK_INTERVAL).await;
@@ -218,9 +218,9 @@ impl Replacement {
     async fn wait_for_vote(&mut self, new: u64) -> Result<(), Failure> {
         let name = &self.name;
         eprintln!("waiting until {name} ({new:x}) runs, holds the data and has its vote");
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         loop {
-            let list = self.look_patiently().await?;
+            let list = self.list_until_answered().await?;
             match list.members.iter().find(|member| member.id == new) {
                 None => return Err(Failure::failed(format!("member {new:x} was removed meanwhile"))),
                 Some(member) if !member.is_learner && !member.name.is_empty() => return Ok(()),
@@ -241,7 +241,7 @@ impl Replacement {
 
 /// Asks for a change until the members have been connected for long enough to be sure of the quorum.
 pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
-    let until = Instant::now() + HEALTHY_PATIENCE;
+    let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match client.ask(request.clone()).await {
             Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,

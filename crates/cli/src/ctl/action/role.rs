@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Reply, simple};
+use crate::ctl::print::{Printable, simple};
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
 use quorate_store::kv::range::prefix_end;
@@ -17,28 +17,28 @@ use quorate_store::kv::range::prefix_end;
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role add command requires role name as its argument")?;
     let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleAddRequest { name: role.clone() }).await?;
-    printer.print(Reply::Done(reply.header, &format!("Role {role} created")))
+    printer.print(Printable::Done(reply.header, &format!("Role {role} created")))
 }
 
 /// `role delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role delete command requires role name as its argument")?;
     let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
-    printer.print(Reply::Done(reply.header, &format!("Role {role} deleted")))
+    printer.print(Printable::Done(reply.header, &format!("Role {role} deleted")))
 }
 
 /// `role get`
 pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
     let [role] = run.exactly("role get command requires role name as its argument")?;
     let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleGetRequest { role: role.clone() }).await?;
-    printer.print(Reply::RoleGet { role: &role, reply: &reply })
+    printer.print(Printable::RoleGet { role: &role, reply: &reply })
 }
 
 /// `role list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("role list command requires no arguments")?;
     let (reply, printer) = run.ask_about(&[], pb::AuthRoleListRequest {}).await?;
-    printer.print(Reply::RoleList(&reply))
+    printer.print(Printable::RoleList(&reply))
 }
 
 /// `role grant-permission`
@@ -58,7 +58,7 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
     let role = role.clone();
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
     let (reply, printer) = run.ask_about(&[&role], request).await?;
-    printer.print(Reply::Done(reply.header, &format!("Role {role} updated")))
+    printer.print(Printable::Done(reply.header, &format!("Role {role} updated")))
 }
 
 /// `role revoke-permission`
@@ -76,7 +76,7 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let request =
         pb::AuthRoleRevokePermissionRequest { role: role.clone(), key: first.into(), range_end: range_end.into() };
     let (reply, printer) = run.ask_about(&[&role], request).await?;
-    printer.print(Reply::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
+    printer.print(Printable::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
 }
 
 /// Reads the range of a permission. No key at all stands for the lowest key.

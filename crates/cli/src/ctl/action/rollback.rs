@@ -116,7 +116,7 @@ async fn restored(
         }
     }
 
-    outcome.tell_notes();
+    outcome.print_notes();
     eprintln!("The values are those of {}.", outcome.moment());
     Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
 }

@@ -17,7 +17,7 @@ use crate::child;
 use crate::ctl::client::{Client, NO_LEASE, Session};
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Format, Printer, Reply, write_out};
+use crate::ctl::print::{Format, Printable, Printer, write_out};
 use crate::ctl::watch_reply::WatchReply;
 use quorate_go_compat::word;
 
@@ -159,7 +159,7 @@ async fn directory(mut run: Invocation, usage: &str) -> Result<(), Failure> {
             write_out(instance_line("", &prefix, kv).as_bytes())?;
         }
     } else {
-        printer.print(Reply::Get(&read))?;
+        printer.print(Printable::Get(&read))?;
     }
     if !follows {
         return Ok(());
@@ -175,7 +175,7 @@ async fn directory(mut run: Invocation, usage: &str) -> Result<(), Failure> {
 
 fn show_changes(changes: &WatchReply, prefix: &str, printer: Printer) -> Result<(), Failure> {
     if printer.format != Format::Simple {
-        return printer.print(Reply::Watch(changes));
+        return printer.print(Printable::Watch(changes));
     }
     for event in &changes.events {
         let Some(kv) = &event.kv else { continue };
@@ -212,13 +212,13 @@ pub(crate) async fn observe(mut run: Invocation) -> Result<(), Failure> {
     let mut interrupt = Interrupt::listen()?;
     let (mut live, read) = Live::start(client, &prefix).await?;
     if !only_changes && !read.kvs.is_empty() {
-        printer.print(Reply::Watch(&as_events(&read)))?;
+        printer.print(Printable::Watch(&as_events(&read)))?;
     }
     loop {
         let changes = tokio::select! {
             changes = live.next() => changes?,
             () = interrupt.wait() => return Ok(()),
         };
-        printer.print(Reply::Watch(&changes))?;
+        printer.print(Printable::Watch(&changes))?;
     }
 }

@@ -132,7 +132,7 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
     let request = client.request(pb::SnapshotRequest {}, deadline);
     let mut service = MaintenanceClient::new(channel).max_decoding_message_size(client.settings().receive_bytes_max);
     let parts = service.snapshot(request).await;
-    let mut failed = |status: tonic::Status| ReceiveError::Stream(client.judge(&status, deadline));
+    let mut failed = |status: tonic::Status| ReceiveError::Stream(client.classify(&status, deadline));
     let mut parts = parts.map_err(&mut failed)?.into_inner();
     let mut version = String::new();
     let mut length = 0;
@@ -142,7 +142,7 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
             version = part.version;
         }
         length += part.blob.len() as u64;
-        progress.tell_of(length, length + part.remaining_bytes);
+        progress.report_of(length, length + part.remaining_bytes);
         file.write_all(&part.blob).map_err(ReceiveError::Write)?;
     }
     if length % PAGE_BYTES != HASH_BYTES {

@@ -14,7 +14,7 @@ use crate::command_line::tree::Command;
 use crate::command_line::usage;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::{Action, Invocation};
-use crate::ctl::print::{Reply, write_out};
+use crate::ctl::print::{Printable, write_out};
 use quorate_go_compat::flags::{Flag, Values};
 
 const OPERATIONS: [&str; 3] = ["get", "put", "del"];
@@ -34,7 +34,7 @@ pub(crate) async fn txn(mut run: Invocation) -> Result<(), Failure> {
     let failure = read_part(&mut input, |line| parse_operation(run.etcdctl_root, line))?;
     drop(input);
     let reply = client.call(pb::TxnRequest { compare, success, failure }, None).await?;
-    printer.print(Reply::Txn(&reply))
+    printer.print(Printable::Txn(&reply))
 }
 
 /// Reads lines up to an empty one.

@@ -10,7 +10,7 @@ use crate::ctl::client::check_names;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::password;
-use crate::ctl::print::{Reply, write_out};
+use crate::ctl::print::{Printable, write_out};
 
 /// `user add`
 pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
@@ -36,14 +36,14 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     let request =
         pb::AuthUserAddRequest { name: user.clone(), password: password.clone(), options, ..Default::default() };
     let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
-    printer.print(Reply::Done(reply.header, &format!("User {user} created")))
+    printer.print(Printable::Done(reply.header, &format!("User {user} created")))
 }
 
 /// `user delete`
 pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     let [user] = run.exactly("user delete command requires user name as its argument")?;
     let (reply, printer) = run.ask_about(&[&user], pb::AuthUserDeleteRequest { name: user.clone() }).await?;
-    printer.print(Reply::Done(reply.header, &format!("User {user} deleted")))
+    printer.print(Printable::Done(reply.header, &format!("User {user} deleted")))
 }
 
 /// `user get`
@@ -52,7 +52,7 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
     let with_detail = run.values.is_set("detail");
     let (mut client, printer) = run.client().await?;
     check_names(&[&user])?;
-    let reply = client.call_patiently(pb::AuthUserGetRequest { name: user.clone() }).await?;
+    let reply = client.call_without_deadline(pb::AuthUserGetRequest { name: user.clone() }).await?;
     if !with_detail {
         let roles: String = reply.roles.iter().map(|role| format!(" {role}")).collect();
         return printer.tell(&reply, &format!("User: {user}\nRoles:{roles}"));
@@ -60,8 +60,8 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
     write_out(format!("User: {user}\n").as_bytes())?;
     for role in &reply.roles {
         write_out(b"\n")?;
-        let reply = client.call_patiently(pb::AuthRoleGetRequest { role: role.clone() }).await?;
-        printer.print(Reply::RoleGet { role, reply: &reply })?;
+        let reply = client.call_without_deadline(pb::AuthRoleGetRequest { role: role.clone() }).await?;
+        printer.print(Printable::RoleGet { role, reply: &reply })?;
     }
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("user list command requires no arguments")?;
     let (reply, printer) = run.ask_about(&[], pb::AuthUserListRequest {}).await?;
-    printer.print(Reply::UserList(&reply))
+    printer.print(Printable::UserList(&reply))
 }
 
 /// `user passwd`
@@ -80,7 +80,7 @@ pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> 
     let request =
         pb::AuthUserChangePasswordRequest { name: user.clone(), password: password.clone(), ..Default::default() };
     let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
-    printer.print(Reply::Done(reply.header, "Password updated"))
+    printer.print(Printable::Done(reply.header, "Password updated"))
 }
 
 /// `user grant-role`
@@ -88,7 +88,7 @@ pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
     let [user, role] = run.exactly("user grant command requires user name and role name as its argument")?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
     let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
-    printer.print(Reply::Done(reply.header, &format!("Role {role} is granted to user {user}")))
+    printer.print(Printable::Done(reply.header, &format!("Role {role} is granted to user {user}")))
 }
 
 /// `user revoke-role`
@@ -96,5 +96,5 @@ pub(crate) async fn revoke_role(mut run: Invocation) -> Result<(), Failure> {
     let [user, role] = run.exactly("user revoke-role requires user name and role name as its argument")?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
     let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
-    printer.print(Reply::Done(reply.header, &format!("Role {role} is revoked from user {user}")))
+    printer.print(Printable::Done(reply.header, &format!("Role {role} is revoked from user {user}")))
 }

@@ -14,7 +14,7 @@ use crate::child;
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Printer, Reply, write_out};
+use crate::ctl::print::{Printable, Printer, write_out};
 use crate::ctl::watch_reply::WatchReply;
 use quorate_go_compat::flags::{Fault, Flag, Values};
 use quorate_go_compat::quote;
@@ -38,7 +38,7 @@ pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
         let (client, printer) = run.client().await?;
         return interactive(client, printer, run.etcdctl_root.child("watch").flags, &variable).await;
     }
-    let wish = match Wish::read(&run.values, &variable) {
+    let wish = match WatchCommand::read(&run.values, &variable) {
         // What is wrong with the settings is told before what is wrong with the range.
         Err(failure) if !RANGE_FAULTS.contains(&failure.message.as_str()) => return Err(failure),
         wish => wish,
@@ -63,12 +63,12 @@ fn check_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<(), Fail
 
 /// What is to be watched, and what to run for each event.
 #[derive(Debug, PartialEq)]
-struct Wish {
+struct WatchCommand {
     create: pb::WatchCreateRequest,
     command: Vec<String>,
 }
 
-impl Wish {
+impl WatchCommand {
     /// Reads the words and flags of `watch`; where no word names the key, variables do.
     fn read(values: &Values, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
         check_variables(variable)?;
@@ -124,7 +124,7 @@ fn show(reply: &WatchReply, printer: Printer) -> Result<(), Failure> {
         let revision = reply.header.unwrap_or_default().revision;
         write_out(format!("progress notify: {revision}\n").as_bytes())?;
     }
-    printer.print(Reply::Watch(reply))
+    printer.print(Printable::Watch(reply))
 }
 
 async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) -> Result<(), Failure> {
@@ -190,7 +190,7 @@ async fn interactive(
 /// What a line of the interactive form asks for.
 #[derive(Debug, PartialEq)]
 enum Typed {
-    Watch(Wish),
+    Watch(WatchCommand),
     Progress,
     /// Shown, and passed over.
     Nonsense(String),
@@ -214,7 +214,7 @@ impl Typed {
                 if values.words_before_dashes == Some(0) && variable(KEY_VARIABLE).is_none() {
                     return Ok(Self::Nonsense(format!("Invalid command {line} (bad number of arguments)")));
                 }
-                match Wish::read(&values, variable) {
+                match WatchCommand::read(&values, variable) {
                     Err(failure) if failure.message == PREFIX_AND_RANGE_END => {
                         Ok(Self::Nonsense(format!("Invalid command {line} ({})", failure.message)))
                     }
@@ -231,12 +231,12 @@ mod tests {
     use super::*;
     use crate::ctl::tree;
 
-    fn read(line: &str, variables: &[(&str, &str)]) -> Result<Wish, Failure> {
+    fn read(line: &str, variables: &[(&str, &str)]) -> Result<WatchCommand, Failure> {
         let flags: Vec<&'static Flag> = tree::ROOT.child("watch").flags.iter().collect();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         let values = Values::read(&flags, &words).expect("readable flags");
         let find = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
-        Wish::read(&values, &find)
+        WatchCommand::read(&values, &find)
     }
 
     fn check(line: &str, variables: &[(&str, &str)], key: &str, range_end: &str, command: &[&str]) {

@@ -21,8 +21,8 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 ///
 /// # Errors
 /// Why there is none, for the user.
-pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, patience: Duration) -> Result<String, String> {
-    tokio::time::timeout(patience, page(settings, endpoint)).await.map_err(|_| "i/o timeout".to_owned())?
+pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, timeout: Duration) -> Result<String, String> {
+    tokio::time::timeout(timeout, page(settings, endpoint)).await.map_err(|_| "i/o timeout".to_owned())?
 }
 
 /// The value of a metric without labels, as the page writes it.

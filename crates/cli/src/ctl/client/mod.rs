@@ -34,7 +34,7 @@ use quorate_go_compat::word;
 /// How long to wait before a reading call is repeated.
 const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be starting.
-const REFUSED_PATIENCE: Duration = Duration::from_secs(1);
+const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The metadata key under which etcd looks for a token.
 pub(crate) const TOKEN_KEY: &str = "token";
 /// The metadata that members count their clients' versions by, and what etcdctl 3.7 says there.
@@ -155,7 +155,7 @@ impl Client {
         if let (Err(CallError { code: tonic::Code::DeadlineExceeded, .. }), Some(refusal), false) =
             (&result, refusal, self.settings.is_quiet)
         {
-            tell(&self.route, "retrying of unary invoker failed", &refusal);
+            log_as_etcd(&self.route, "retrying of unary invoker failed", &refusal);
         }
         result
     }
@@ -176,7 +176,7 @@ impl Client {
                 Ok(reply) => return Ok(reply.into_inner()),
                 Err(status) => status,
             };
-            let error = self.judge(&status, deadline);
+            let error = self.classify(&status, deadline);
             if TOKEN_IS_STALE.contains(&error.message.as_str()) && !logged_in_again {
                 logged_in_again = true;
                 self.renew_token(error).await?;
@@ -200,7 +200,7 @@ impl Client {
     ///
     /// # Errors
     /// What the server said, or that there is none.
-    pub(crate) async fn call_patiently<Request: Call>(
+    pub(crate) async fn call_without_deadline<Request: Call>(
         &mut self,
         request: Request,
     ) -> Result<Request::Reply, CallError> {
@@ -222,12 +222,12 @@ impl Client {
             if deadline.is_none() && !is_told && asked.elapsed() >= self.settings.command_timeout {
                 match settings.speaks_plainly {
                     true => eprintln!("{}; waiting", CallError::no_answer(route, &error)),
-                    false => tell_unreachable(route, &error),
+                    false => log_unreachable(route, &error),
                 }
                 is_told = true;
             }
             // Somebody looks at a command that says nothing.
-            let is_over = gives_up_early && error.is_refusal() && asked.elapsed() >= REFUSED_PATIENCE;
+            let is_over = gives_up_early && error.is_refusal() && asked.elapsed() >= REFUSED_TIMEOUT;
             *unreachable = Some(error);
             !is_over
         };
@@ -238,7 +238,7 @@ impl Client {
             (_, Some(error)) if self.settings.speaks_plainly => return Err(CallError::no_answer(&self.route, error)),
             (_, error) => {
                 if let (Some(error), false) = (error, self.settings.is_quiet) {
-                    tell_unreachable(&self.route, error);
+                    log_unreachable(&self.route, error);
                 }
                 return Err(CallError::deadline());
             }
@@ -271,7 +271,7 @@ impl Client {
 
     /// Reads the status of a call that had until `deadline`; a connection that broke is given up, so that the next call makes
     /// another.
-    pub(crate) fn judge(&mut self, status: &tonic::Status, deadline: Deadline) -> CallError {
+    pub(crate) fn classify(&mut self, status: &tonic::Status, deadline: Deadline) -> CallError {
         let (error, connection_broke) = call::read_status(status);
         if !connection_broke {
             return error;
@@ -354,12 +354,12 @@ pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
 
 /// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says only that the
 /// time is over.
-fn tell_unreachable(route: &Route, DialError(reason): &DialError) {
-    tell(route, "no endpoint can be reached", &format!("connection error: desc = {}", quote(reason.as_bytes())));
+fn log_unreachable(route: &Route, DialError(reason): &DialError) {
+    log_as_etcd(route, "no endpoint can be reached", &format!("connection error: desc = {}", quote(reason.as_bytes())));
 }
 
 /// Writes a line as etcd's client does.
-fn tell(route: &Route, what: &str, error: &str) {
+fn log_as_etcd(route: &Route, what: &str, error: &str) {
     let text = |text: &str| serde_json::Value::from(text).to_string();
     let endpoints: Vec<String> = route.targets.iter().map(|target| text(&target.name)).collect();
     eprintln!(

@@ -67,7 +67,7 @@ impl KeepAlive {
                 let receive_bytes_max = self.client.settings().receive_bytes_max;
                 let mut service = LeaseClient::new(channel).max_decoding_message_size(receive_bytes_max);
                 let replies = service.lease_keep_alive(outgoing).await;
-                let replies = replies.map_err(|status| self.client.judge(&status, None))?.into_inner();
+                let replies = replies.map_err(|status| self.client.classify(&status, None))?.into_inner();
                 self.stream.insert((requests, replies))
             }
         };
@@ -75,7 +75,7 @@ impl KeepAlive {
         match replies.message().await {
             Ok(Some(reply)) => Ok(reply),
             Ok(None) => Err(ended_error()),
-            Err(status) => Err(self.client.judge(&status, None)),
+            Err(status) => Err(self.client.classify(&status, None)),
         }
     }
 }

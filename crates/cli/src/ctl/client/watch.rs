@@ -87,7 +87,7 @@ impl Watch {
                 Ok(None) => self.stream = None,
                 Err(status) => {
                     self.stream = None;
-                    let error = self.client.judge(&status, None);
+                    let error = self.client.classify(&status, None);
                     if error.code == tonic::Code::Unavailable {
                         self.client.leave_endpoint();
                     }
@@ -120,7 +120,7 @@ impl Watch {
         let replies = WatchClient::new(channel).max_decoding_message_size(receive_bytes_max).watch(outgoing).await;
         match replies {
             Ok(replies) => Ok((requests, replies.into_inner())),
-            Err(status) => Err(self.client.judge(&status, None)),
+            Err(status) => Err(self.client.classify(&status, None)),
         }
     }
 

@@ -7,36 +7,36 @@ use quorate_proto::authpb::permission;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::Reply;
+use super::Printable;
 use quorate_go_compat::{duration_text, lease_text, quote};
 
 /// Renders a reply; None where etcdctl has no such form of it.
-pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
+pub(super) fn render(reply: Printable<'_>, hex: bool) -> Option<String> {
     let mut lines = Lines { text: String::new(), hex };
     match reply {
-        Reply::Get(reply) => lines.range(reply),
-        Reply::Put(reply) => lines.put(reply),
-        Reply::Delete(reply) => lines.delete(reply),
-        Reply::Txn(reply) => lines.txn(reply),
-        Reply::Watch(reply) => lines.watch(reply),
-        Reply::LeaseGrant(pb::LeaseGrantResponse { header, id, ttl, .. })
-        | Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { header, id, ttl }) => {
+        Printable::Get(reply) => lines.range(reply),
+        Printable::Put(reply) => lines.put(reply),
+        Printable::Delete(reply) => lines.delete(reply),
+        Printable::Txn(reply) => lines.txn(reply),
+        Printable::Watch(reply) => lines.watch(reply),
+        Printable::LeaseGrant(pb::LeaseGrantResponse { header, id, ttl, .. })
+        | Printable::LeaseKeepAlive(pb::LeaseKeepAliveResponse { header, id, ttl }) => {
             lines.header(header);
             lines.lease("ID", *id);
             lines.line("TTL", ttl);
         }
-        Reply::LeaseTimeToLive { reply, .. } => {
+        Printable::LeaseTimeToLive { reply, .. } => {
             lines.header(&reply.header);
             lines.lease("ID", reply.id);
             lines.line("TTL", reply.ttl);
             lines.line("GrantedTTL", reply.granted_ttl);
             reply.keys.iter().for_each(|key| lines.line("Key", quote(key)));
         }
-        Reply::LeaseList(reply) => {
+        Printable::LeaseList(reply) => {
             lines.header(&reply.header);
             reply.leases.iter().for_each(|lease| lines.lease("ID", lease.id));
         }
-        Reply::AlarmList(reply) => {
+        Printable::AlarmList(reply) => {
             lines.header(&reply.header);
             for alarm in &reply.alarms {
                 lines.id("MemberID", alarm.member_id);
@@ -44,8 +44,8 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
                 lines.empty();
             }
         }
-        Reply::MemberList(reply) => lines.members(reply),
-        Reply::EndpointHealth(endpoints) => {
+        Printable::MemberList(reply) => lines.members(reply),
+        Printable::EndpointHealth(endpoints) => {
             for each in endpoints {
                 lines.line("Endpoint", quote(each.endpoint.as_bytes()));
                 lines.line("Health", each.error.is_none());
@@ -54,10 +54,10 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
                 lines.empty();
             }
         }
-        Reply::EndpointStatus(endpoints) => {
+        Printable::EndpointStatus(endpoints) => {
             endpoints.iter().for_each(|(endpoint, reply)| lines.status(endpoint, reply));
         }
-        Reply::EndpointHashKv(endpoints) => {
+        Printable::EndpointHashKv(endpoints) => {
             for (endpoint, reply) in endpoints {
                 lines.header(&reply.header);
                 lines.line("Endpoint", quote(endpoint.as_bytes()));
@@ -66,13 +66,13 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> Option<String> {
                 lines.empty();
             }
         }
-        Reply::RoleGet { reply, .. } => lines.role(reply),
-        Reply::RoleList(reply) => {
+        Printable::RoleGet { reply, .. } => lines.role(reply),
+        Printable::RoleList(reply) => {
             lines.header(&reply.header);
             let roles: String = reply.roles.iter().map(|role| format!(" {}", quote(role.as_bytes()))).collect();
             lines.text.push_str(&format!("\"Roles\" :{roles}\n"));
         }
-        Reply::Done(header, _) => lines.header(&header),
+        Printable::Done(header, _) => lines.header(&header),
         _ => return None,
     }
     Some(lines.text)

@@ -11,16 +11,17 @@ use quorate_proto::descriptor::Described;
 use quorate_proto::etcdserverpb as pb;
 use std::fmt::Display;
 
-use super::{EndpointHealth, Reply, message};
+use super::{EndpointHealth, Printable, message};
 
 /// Renders a reply, with its line feed. `hex` counts for members and their IDs only, as in etcdctl.
-pub(super) fn render(reply: Reply<'_>, hex: bool) -> String {
-    let is_of_members = matches!(reply, Reply::MemberAdd { .. } | Reply::MemberChanged(..) | Reply::MemberList(_));
+pub(super) fn render(reply: Printable<'_>, hex: bool) -> String {
+    let is_of_members =
+        matches!(reply, Printable::MemberAdd { .. } | Printable::MemberChanged(..) | Printable::MemberList(_));
     let numbers = if hex && is_of_members { Numbers::HexIds } else { Numbers::Bare };
     let printed = || message(reply).map(|(kind, bytes)| tool_text(kind, &bytes, numbers)).unwrap_or_default();
     let line = match reply {
-        Reply::Txn(reply) => txn(reply),
-        Reply::Watch(reply) => object(&[
+        Printable::Txn(reply) => txn(reply),
+        Printable::Watch(reply) => object(&[
             ("Header", &plain(&reply.header.unwrap_or_default())),
             ("Events", &list_or_null(reply.events.iter().map(plain))),
             ("CompactRevision", &reply.compact_revision),
@@ -28,20 +29,22 @@ pub(super) fn render(reply: Reply<'_>, hex: bool) -> String {
             ("Created", &false),
             ("CancelReason", &text("")),
         ]),
-        Reply::LeaseGrant(reply) => {
+        Printable::LeaseGrant(reply) => {
             with(printed(), &[("ID", &reply.id), ("TTL", &reply.ttl), ("Error", &text(&reply.error))])
         }
-        Reply::LeaseKeepAlive(reply) => with(printed(), &[("ID", &reply.id), ("TTL", &reply.ttl)]),
-        Reply::LeaseTimeToLive { reply: pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. }, .. } => {
+        Printable::LeaseKeepAlive(reply) => with(printed(), &[("ID", &reply.id), ("TTL", &reply.ttl)]),
+        Printable::LeaseTimeToLive {
+            reply: pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. }, ..
+        } => {
             let keys = list_or_null(keys.iter().map(|key| text(&STANDARD.encode(key))));
             with(printed(), &[("id", id), ("ttl", ttl), ("granted-ttl", granted_ttl), ("keys", &keys)])
         }
-        Reply::LeaseList(reply) => {
+        Printable::LeaseList(reply) => {
             with(printed(), &[("leases", &list(reply.leases.iter().map(|lease| object(&[("id", &lease.id)]))))])
         }
-        Reply::EndpointHealth(endpoints) => list_or_null(endpoints.iter().map(health)),
-        Reply::EndpointStatus(endpoints) => by_endpoint("Status", endpoints),
-        Reply::EndpointHashKv(endpoints) => by_endpoint("HashKV", endpoints),
+        Printable::EndpointHealth(endpoints) => list_or_null(endpoints.iter().map(health)),
+        Printable::EndpointStatus(endpoints) => by_endpoint("Status", endpoints),
+        Printable::EndpointHashKv(endpoints) => by_endpoint("HashKV", endpoints),
         _ => printed(),
     };
     line + "\n"

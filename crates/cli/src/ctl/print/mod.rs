@@ -66,7 +66,7 @@ pub(crate) struct EndpointHealth {
 
 /// A reply, with what of the request is needed to show it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Reply<'reply> {
+pub(crate) enum Printable<'reply> {
     Get(&'reply pb::RangeResponse),
     Put(&'reply pb::PutResponse),
     Delete(&'reply pb::DeleteRangeResponse),
@@ -118,20 +118,20 @@ impl Printer {
     ///
     /// # Errors
     /// The reply has no such form, or the output is closed.
-    pub(crate) fn print(&self, reply: Reply<'_>) -> Result<(), Failure> {
+    pub(crate) fn print(&self, reply: Printable<'_>) -> Result<(), Failure> {
         write_out(&self.render(reply)?)
     }
 
     /// [`Printer::print`] for a reply whose simple form is `text`.
     pub(crate) fn tell<M: Described>(&self, reply: &M, text: &str) -> Result<(), Failure> {
-        self.print(Reply::Told(M::DESCRIPTOR, &reply.encode_to_vec(), text))
+        self.print(Printable::Told(M::DESCRIPTOR, &reply.encode_to_vec(), text))
     }
 
     /// The bytes that [`Printer::print`] writes.
     ///
     /// # Errors
     /// The reply has no such form.
-    pub(crate) fn render(&self, reply: Reply<'_>) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn render(&self, reply: Printable<'_>) -> Result<Vec<u8>, Failure> {
         let rendered = match self.format {
             Format::Simple => Some(simple::render(reply, self.hex, self.values_only)),
             Format::Json => Some(json::render(reply, self.hex).into_bytes()),
@@ -157,35 +157,35 @@ pub(crate) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
 }
 
 /// The message as it came over the wire, with its type. Of a lease's replies etcdctl takes the header only, and so does this.
-fn message(reply: Reply<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
+fn message(reply: Printable<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
     fn of<M: Described>(message: &M) -> (&'static MessageDescriptor, Vec<u8>) {
         (M::DESCRIPTOR, message.encode_to_vec())
     }
     Some(match reply {
-        Reply::Get(reply) => of(reply),
-        Reply::Put(reply) => of(reply),
-        Reply::Delete(reply) => of(reply),
-        Reply::Txn(reply) => of(reply),
-        Reply::Watch(reply) => {
+        Printable::Get(reply) => of(reply),
+        Printable::Put(reply) => of(reply),
+        Printable::Delete(reply) => of(reply),
+        Printable::Txn(reply) => of(reply),
+        Printable::Watch(reply) => {
             // As in etcd's client, a watch that was never made has an empty one.
             let (header, events) = (Some(reply.header.unwrap_or_default()), reply.events.clone());
             let (canceled, compact_revision) = (reply.ended.is_some(), reply.compact_revision);
             of(&pb::WatchResponse { header, events, canceled, compact_revision, ..Default::default() })
         }
-        Reply::LeaseGrant(reply) => of(&reply.header.unwrap_or_default()),
-        Reply::LeaseKeepAlive(reply) => of(&reply.header.unwrap_or_default()),
-        Reply::LeaseTimeToLive { reply, .. } => of(&reply.header.unwrap_or_default()),
-        Reply::LeaseList(reply) => of(&reply.header.unwrap_or_default()),
+        Printable::LeaseGrant(reply) => of(&reply.header.unwrap_or_default()),
+        Printable::LeaseKeepAlive(reply) => of(&reply.header.unwrap_or_default()),
+        Printable::LeaseTimeToLive { reply, .. } => of(&reply.header.unwrap_or_default()),
+        Printable::LeaseList(reply) => of(&reply.header.unwrap_or_default()),
         // All such replies have the same bytes.
-        Reply::Done(header, _) => of(&pb::LeaseRevokeResponse { header }),
-        Reply::AlarmList(reply) => of(reply),
-        Reply::MemberAdd { reply, .. } => of(reply),
-        Reply::MemberChanged(.., reply) | Reply::MemberList(reply) => of(reply),
-        Reply::Told(kind, bytes, _) => (kind, bytes.to_vec()),
-        Reply::EndpointHealth(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => return None,
-        Reply::AuthStatus(reply) => of(reply),
-        Reply::UserList(reply) => of(reply),
-        Reply::RoleGet { reply, .. } => of(reply),
-        Reply::RoleList(reply) => of(reply),
+        Printable::Done(header, _) => of(&pb::LeaseRevokeResponse { header }),
+        Printable::AlarmList(reply) => of(reply),
+        Printable::MemberAdd { reply, .. } => of(reply),
+        Printable::MemberChanged(.., reply) | Printable::MemberList(reply) => of(reply),
+        Printable::Told(kind, bytes, _) => (kind, bytes.to_vec()),
+        Printable::EndpointHealth(_) | Printable::EndpointStatus(_) | Printable::EndpointHashKv(_) => return None,
+        Printable::AuthStatus(reply) => of(reply),
+        Printable::UserList(reply) => of(reply),
+        Printable::RoleGet { reply, .. } => of(reply),
+        Printable::RoleList(reply) => of(reply),
     })
 }

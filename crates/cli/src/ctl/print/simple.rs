@@ -8,51 +8,51 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::kv::range::prefix_end;
 
-use super::{EndpointHealth, Reply, table};
+use super::{EndpointHealth, Printable, table};
 use quorate_go_compat::word;
 use quorate_go_compat::{duration_text, lease_text};
 
 /// Renders a reply.
-pub(super) fn render(reply: Reply<'_>, hex: bool, values_only: bool) -> Vec<u8> {
+pub(super) fn render(reply: Printable<'_>, hex: bool, values_only: bool) -> Vec<u8> {
     let mut output = Output { bytes: Vec::new(), hex };
     match reply {
-        Reply::Get(reply) if values_only => reply.kvs.iter().for_each(|kv| output.bytes_line(&kv.value)),
-        Reply::Get(reply) => reply.kvs.iter().for_each(|kv| output.key_value(kv)),
-        Reply::Put(reply) => output.put(reply),
-        Reply::Delete(reply) => output.delete(reply),
-        Reply::Txn(reply) => output.txn(reply),
-        Reply::Watch(reply) => output.watch(reply),
-        Reply::LeaseGrant(reply) => {
+        Printable::Get(reply) if values_only => reply.kvs.iter().for_each(|kv| output.bytes_line(&kv.value)),
+        Printable::Get(reply) => reply.kvs.iter().for_each(|kv| output.key_value(kv)),
+        Printable::Put(reply) => output.put(reply),
+        Printable::Delete(reply) => output.delete(reply),
+        Printable::Txn(reply) => output.txn(reply),
+        Printable::Watch(reply) => output.watch(reply),
+        Printable::LeaseGrant(reply) => {
             output.line(&format!("lease {} granted with TTL({}s)", lease_text(reply.id), reply.ttl));
         }
-        Reply::LeaseKeepAlive(reply) => {
+        Printable::LeaseKeepAlive(reply) => {
             output.line(&format!("lease {} keepalived with TTL({})", lease_text(reply.id), reply.ttl));
         }
-        Reply::LeaseTimeToLive { with_keys, reply } => output.time_to_live(reply, with_keys),
-        Reply::LeaseList(reply) => {
+        Printable::LeaseTimeToLive { with_keys, reply } => output.time_to_live(reply, with_keys),
+        Printable::LeaseList(reply) => {
             output.line(&format!("found {} leases", reply.leases.len()));
             reply.leases.iter().for_each(|lease| output.line(&lease_text(lease.id)));
         }
-        Reply::AlarmList(reply) => {
+        Printable::AlarmList(reply) => {
             for alarm in &reply.alarms {
                 output.line(&format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name()));
             }
         }
-        Reply::MemberAdd { name, reply } => output.member_add(name, reply),
-        Reply::Done(_, text) | Reply::Told(.., text) => output.line(text),
-        Reply::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
-        Reply::MemberList(_) | Reply::EndpointStatus(_) | Reply::EndpointHashKv(_) => {
+        Printable::MemberAdd { name, reply } => output.member_add(name, reply),
+        Printable::Done(_, text) | Printable::Told(.., text) => output.line(text),
+        Printable::MemberChanged(member, change, reply) => output.member_changed(member, change, &reply.header),
+        Printable::MemberList(_) | Printable::EndpointStatus(_) | Printable::EndpointHashKv(_) => {
             let (_, rows) = table::cells(reply).unwrap_or_default();
             rows.iter().for_each(|row| output.line(&row.join(", ")));
         }
-        Reply::EndpointHealth(endpoints) => endpoints.iter().for_each(|each| output.line(&health(each))),
-        Reply::AuthStatus(reply) => {
+        Printable::EndpointHealth(endpoints) => endpoints.iter().for_each(|each| output.line(&health(each))),
+        Printable::AuthStatus(reply) => {
             output.line(&format!("Authentication Status: {}", reply.enabled));
             output.line(&format!("AuthRevision: {}", reply.auth_revision));
         }
-        Reply::UserList(reply) => reply.users.iter().for_each(|user| output.line(user)),
-        Reply::RoleGet { role, reply } => output.role(role, reply),
-        Reply::RoleList(reply) => reply.roles.iter().for_each(|role| output.line(role)),
+        Printable::UserList(reply) => reply.users.iter().for_each(|user| output.line(user)),
+        Printable::RoleGet { role, reply } => output.role(role, reply),
+        Printable::RoleList(reply) => reply.roles.iter().for_each(|role| output.line(role)),
     }
     output.bytes
 }

@@ -4,7 +4,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
-use super::{EndpointHealth, Reply};
+use super::{EndpointHealth, Printable};
 use quorate_go_compat::{duration_text, size_text};
 
 /// A column: its title, and how its cell is made of an item.
@@ -59,16 +59,16 @@ fn size(bytes: i64) -> String {
 }
 
 /// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by commas.
-pub(super) fn cells(reply: Reply<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
+pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
     fn fill<Item>(columns: &[Column<Item>], items: &[Item]) -> (Vec<&'static str>, Vec<Vec<String>>) {
         let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
         (columns.iter().map(|(title, _)| *title).collect(), items.iter().map(row).collect())
     }
     match reply {
-        Reply::MemberList(reply) => Some(fill(MEMBER, &reply.members)),
-        Reply::EndpointHealth(endpoints) => Some(fill(HEALTH, endpoints)),
-        Reply::EndpointStatus(endpoints) => Some(fill(STATUS, endpoints)),
-        Reply::EndpointHashKv(endpoints) => Some(fill(HASH, endpoints)),
+        Printable::MemberList(reply) => Some(fill(MEMBER, &reply.members)),
+        Printable::EndpointHealth(endpoints) => Some(fill(HEALTH, endpoints)),
+        Printable::EndpointStatus(endpoints) => Some(fill(STATUS, endpoints)),
+        Printable::EndpointHashKv(endpoints) => Some(fill(HASH, endpoints)),
         _ => None,
     }
 }

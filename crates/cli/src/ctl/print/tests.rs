@@ -13,12 +13,12 @@ const JSON_HEADER: &str =
 const LIST_HEADER: &str =
     r#""cluster_id":238453183653593855,"member_id":14578408409545168728,"revision":4,"raft_term":2"#;
 
-fn render(format: Format, hex: bool, reply: Reply<'_>) -> String {
+fn render(format: Format, hex: bool, reply: Printable<'_>) -> String {
     let bytes = Printer { format, hex, values_only: false }.render(reply).expect("a form that exists");
     String::from_utf8(bytes).expect("utf-8")
 }
 
-fn check(format: Format, reply: Reply<'_>, expected: &str) {
+fn check(format: Format, reply: Printable<'_>, expected: &str) {
     assert_eq!(render(format, false, reply), expected);
 }
 
@@ -33,22 +33,22 @@ fn header() -> Option<pb::ResponseHeader> {
 #[test]
 fn a_range_in_every_form() {
     let reply = pb::RangeResponse { header: header(), kvs: vec![foo()], more: false, count: 1 };
-    check(Format::Simple, Reply::Get(&reply), "foo\nbar3\n");
-    assert_eq!(render(Format::Simple, true, Reply::Get(&reply)), "\\x66\\x6f\\x6f\n\\x62\\x61\\x72\\x33\n");
+    check(Format::Simple, Printable::Get(&reply), "foo\nbar3\n");
+    assert_eq!(render(Format::Simple, true, Printable::Get(&reply)), "\\x66\\x6f\\x6f\n\\x62\\x61\\x72\\x33\n");
     let kv = r#"{"key":"Zm9v","create_revision":2,"mod_revision":4,"version":3,"value":"YmFyMw=="}"#;
-    check(Format::Json, Reply::Get(&reply), &format!("{{{JSON_HEADER},\"kvs\":[{kv}],\"count\":1}}\n"));
+    check(Format::Json, Printable::Get(&reply), &format!("{{{JSON_HEADER},\"kvs\":[{kv}],\"count\":1}}\n"));
     check(
         Format::Fields,
-        Reply::Get(&reply),
+        Printable::Get(&reply),
         "\"ClusterID\" : 238453183653593855\n\"MemberID\" : 14578408409545168728\n\"Revision\" : 4\n\"RaftTerm\" : \
          2\n\"Key\" : \"foo\"\n\"CreateRevision\" : 2\n\"ModRevision\" : 4\n\"Version\" : 3\n\"Value\" : \
          \"bar3\"\n\"Lease\" : 0\n\"More\" : false\n\"Count\" : 1\n",
     );
     let printer = Printer { format: Format::Protobuf, hex: false, values_only: false };
-    assert_eq!(printer.render(Reply::Get(&reply)), Ok(reply.encode_to_vec()));
-    let table = Printer { format: Format::Table, ..printer }.render(Reply::Get(&reply));
+    assert_eq!(printer.render(Printable::Get(&reply)), Ok(reply.encode_to_vec()));
+    let table = Printer { format: Format::Table, ..printer }.render(Printable::Get(&reply));
     assert_eq!(table, Err(Failure::new(4, "table not supported as output format")));
-    let values = Printer { format: Format::Simple, values_only: true, ..printer }.render(Reply::Get(&reply));
+    let values = Printer { format: Format::Simple, values_only: true, ..printer }.render(Printable::Get(&reply));
     assert_eq!(values, Ok(b"bar3\n".to_vec()));
 }
 
@@ -57,7 +57,7 @@ fn hexadecimal_ids_in_fields() {
     let kv = KeyValue { lease: 0x5758_a1fd_fc4a_6e15, value: "a\n\"".into(), ..foo() };
     let reply = pb::PutResponse { header: header(), prev_kv: Some(kv) };
     assert_eq!(
-        render(Format::Fields, true, Reply::Put(&reply)),
+        render(Format::Fields, true, Printable::Put(&reply)),
         "\"ClusterID\" : 34f27e83b3bc2ff\n\"MemberID\" : ca50e9357181d758\n\"Revision\" : 4\n\"RaftTerm\" : \
          2\n\"PrevKey\" : \"foo\"\n\"PrevCreateRevision\" : 2\n\"PrevModRevision\" : 4\n\"PrevVersion\" : \
          3\n\"PrevValue\" : \"a\\n\\\"\"\n\"PrevLease\" : 5758a1fdfc4a6e15\n"
@@ -74,12 +74,12 @@ fn a_transaction() {
     let responses = [Response::ResponsePut(put), Response::ResponseRange(range), Response::ResponseDeleteRange(delete)];
     let responses = responses.map(|response| pb::ResponseOp { response: Some(response) }).to_vec();
     let reply = pb::TxnResponse { header: header(), succeeded: true, responses };
-    check(Format::Simple, Reply::Txn(&reply), "SUCCESS\n\nOK\n\nfoo\nbar3\n\n0\n");
+    check(Format::Simple, Printable::Txn(&reply), "SUCCESS\n\nOK\n\nfoo\nbar3\n\n0\n");
     let kv = r#"{"key":"Zm9v","create_revision":2,"mod_revision":4,"version":3,"value":"YmFyMw=="}"#;
     let seven = r#""header":{"revision":7}"#;
     check(
         Format::Json,
-        Reply::Txn(&reply),
+        Printable::Txn(&reply),
         &format!(
             "{{{JSON_HEADER},\"succeeded\":true,\"responses\":[{{\"Response\":{{\"response_put\":{{{seven}}}}}}},\
              {{\"Response\":{{\"response_range\":{{{seven},\"kvs\":[{kv}],\"count\":1}}}}}},\
@@ -94,12 +94,12 @@ fn watched_events() {
     let gone = KeyValue { key: "foo".into(), mod_revision: 5, ..Default::default() };
     let delete = Event { r#type: 1, kv: Some(gone), prev_kv: Some(foo()) };
     let reply = WatchReply { header: header(), events: vec![put, delete], compact_revision: 0, ended: None };
-    check(Format::Simple, Reply::Watch(&reply), "PUT\nfoo\nbar3\nDELETE\nfoo\nbar3\nfoo\n\n");
+    check(Format::Simple, Printable::Watch(&reply), "PUT\nfoo\nbar3\nDELETE\nfoo\nbar3\nfoo\n\n");
     let kv = r#"{"key":"Zm9v","create_revision":2,"mod_revision":4,"version":3,"value":"YmFyMw=="}"#;
     let rest = r#""CompactRevision":0,"Canceled":false,"Created":false,"CancelReason":"""#;
     check(
         Format::Json,
-        Reply::Watch(&reply),
+        Printable::Watch(&reply),
         &format!(
             "{{\"Header\":{{{LIST_HEADER}}},\"Events\":[{{\"kv\":{kv}}},{{\"type\":1,\"kv\":{{\"key\":\"Zm9v\",\
              \"mod_revision\":5}},\"prev_kv\":{kv}}}],{rest}}}\n"
@@ -108,7 +108,7 @@ fn watched_events() {
     let ended = WatchReply { ended: Some("gone".to_owned()), ..WatchReply::default() };
     check(
         Format::Json,
-        Reply::Watch(&ended),
+        Printable::Watch(&ended),
         "{\"Header\":{},\"Events\":null,\"CompactRevision\":0,\"Canceled\":true,\"Created\":false,\
          \"CancelReason\":\"\"}\n",
     );
@@ -118,20 +118,20 @@ fn watched_events() {
 fn leases() {
     let id = 6293958591464611348;
     let granted = pb::LeaseGrantResponse { header: header(), id, ttl: 100, error: String::new() };
-    check(Format::Simple, Reply::LeaseGrant(&granted), "lease 5758a1fdfb441e14 granted with TTL(100s)\n");
+    check(Format::Simple, Printable::LeaseGrant(&granted), "lease 5758a1fdfb441e14 granted with TTL(100s)\n");
     let expected = format!("{{{LIST_HEADER},\"ID\":6293958591464611348,\"TTL\":100,\"Error\":\"\"}}\n");
-    check(Format::Json, Reply::LeaseGrant(&granted), &expected);
+    check(Format::Json, Printable::LeaseGrant(&granted), &expected);
     let protobuf = Printer { format: Format::Protobuf, hex: false, values_only: false };
-    assert_eq!(protobuf.render(Reply::LeaseGrant(&granted)), Ok(HEADER.encode_to_vec()));
+    assert_eq!(protobuf.render(Printable::LeaseGrant(&granted)), Ok(HEADER.encode_to_vec()));
 
     let keys = vec!["la".into(), "lb".into()];
     let alive = pb::LeaseTimeToLiveResponse { header: header(), id, ttl: 99, granted_ttl: 100, keys };
     let simple = "lease 5758a1fdfb441e14 granted with TTL(100s), remaining(99s)";
-    check(Format::Simple, Reply::LeaseTimeToLive { with_keys: false, reply: &alive }, &format!("{simple}\n"));
+    check(Format::Simple, Printable::LeaseTimeToLive { with_keys: false, reply: &alive }, &format!("{simple}\n"));
     let with_keys = format!("{simple}, attached keys([la lb])\n");
-    check(Format::Simple, Reply::LeaseTimeToLive { with_keys: true, reply: &alive }, &with_keys);
+    check(Format::Simple, Printable::LeaseTimeToLive { with_keys: true, reply: &alive }, &with_keys);
     let gone = pb::LeaseTimeToLiveResponse { header: header(), id: 0x123, ttl: -1, ..Default::default() };
-    let gone = Reply::LeaseTimeToLive { with_keys: true, reply: &gone };
+    let gone = Printable::LeaseTimeToLive { with_keys: true, reply: &gone };
     check(Format::Simple, gone, "lease 0000000000000123 already expired\n");
     let expected = format!("{{{LIST_HEADER},\"id\":291,\"ttl\":-1,\"granted-ttl\":0,\"keys\":null}}\n");
     check(Format::Json, gone, &expected);
@@ -160,12 +160,12 @@ fn a_member_list_in_every_form() {
     let reply = members();
     check(
         Format::Simple,
-        Reply::MemberList(&reply),
+        Printable::MemberList(&reply),
         "9c8d4ae6c6c2f513, unstarted, , http://localhost:20021, , true\nca50e9357181d758, started, m0, \
          http://localhost:20001, http://localhost:20000, false\n",
     );
     assert_eq!(
-        render(Format::Json, true, Reply::MemberList(&reply)),
+        render(Format::Json, true, Printable::MemberList(&reply)),
         "{\"header\":{\"cluster_id\":\"34f27e83b3bc2ff\",\"member_id\":\"ca50e9357181d758\",\"raft_term\":2},\
          \"members\":[{\"ID\":\"9c8d4ae6c6c2f513\",\"peerURLs\":[\"http://localhost:20021\"],\"isLearner\":true},\
          {\"ID\":\"ca50e9357181d758\",\"name\":\"m0\",\"peerURLs\":[\"http://localhost:20001\"],\
@@ -173,7 +173,7 @@ fn a_member_list_in_every_form() {
     );
     check(
         Format::Table,
-        Reply::MemberList(&reply),
+        Printable::MemberList(&reply),
         "\
 ┌──────────────────┬───────────┬──────┬────────────────────────┬────────────────────────┬────────────┐
 │        ID        │  STATUS   │ NAME │       PEER ADDRS       │      CLIENT ADDRS      │ IS LEARNER │
@@ -195,13 +195,13 @@ fn a_new_member_comes_with_what_it_must_be_started_with() {
     };
     check(
         Format::Simple,
-        Reply::MemberAdd { name: "n3", reply: &reply },
+        Printable::MemberAdd { name: "n3", reply: &reply },
         "Member 9c8d4ae6c6c2f513 added as learner to cluster  34f27e83b3bc2ff\n\nETCD_NAME=\"n3\"\n\
          ETCD_INITIAL_CLUSTER=\"n3=http://localhost:20021,m0=http://localhost:20001\"\n\
          ETCD_INITIAL_ADVERTISE_PEER_URLS=\"http://localhost:20021\"\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
     );
     let fields = Printer { format: Format::Fields, hex: false, values_only: false };
-    assert!(fields.render(Reply::MemberAdd { name: "n3", reply: &reply }).is_err());
+    assert!(fields.render(Printable::MemberAdd { name: "n3", reply: &reply }).is_err());
 }
 
 #[test]
@@ -224,11 +224,11 @@ fn an_endpoints_status() {
     let endpoints = [("http://localhost:20000".to_owned(), status)];
     check(
         Format::Simple,
-        Reply::EndpointStatus(&endpoints),
+        Printable::EndpointStatus(&endpoints),
         "http://localhost:20000, ca50e9357181d758, 3.7.4, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 13, 13, \
          memberID:1  alarm:NOSPACE, , false\n",
     );
-    let json = render(Format::Json, false, Reply::EndpointStatus(&endpoints));
+    let json = render(Format::Json, false, Printable::EndpointStatus(&endpoints));
     let start = "[{\"Endpoint\":\"http://localhost:20000\",\"Status\":{\"header\":{\"cluster_id\":238453183653593855";
     assert!(json.starts_with(start), "{json}");
     let end = "\"raftAppliedIndex\":13,\"errors\":[\"memberID:1  alarm:NOSPACE\"],\"dbSizeInUse\":16384,\
@@ -238,11 +238,11 @@ fn an_endpoints_status() {
 
 #[test]
 fn no_endpoint_at_all() {
-    check(Format::Json, Reply::EndpointHashKv(&[]), "null\n");
+    check(Format::Json, Printable::EndpointHashKv(&[]), "null\n");
     let table = "┌──────────┬──────┬───────────────┐\n│ ENDPOINT │ HASH │ HASH REVISION \
                  │\n└──────────┴──────┴───────────────┘\n";
-    check(Format::Table, Reply::EndpointHashKv(&[]), table);
-    check(Format::Simple, Reply::EndpointHashKv(&[]), "");
+    check(Format::Table, Printable::EndpointHashKv(&[]), table);
+    check(Format::Simple, Printable::EndpointHashKv(&[]), "");
 }
 
 #[test]
@@ -253,13 +253,13 @@ fn health() {
     let both = [well, ill];
     check(
         Format::Simple,
-        Reply::EndpointHealth(&both),
+        Printable::EndpointHealth(&both),
         "http://a:1 is healthy: successfully committed proposal: took = 2.902706ms\nhttp://a:1 is unhealthy: failed \
          to commit proposal: Active Alarm(s): NOSPACE \n",
     );
     check(
         Format::Json,
-        Reply::EndpointHealth(&both),
+        Printable::EndpointHealth(&both),
         "[{\"endpoint\":\"http://a:1\",\"health\":true,\"took\":\"2.902706ms\"},{\"endpoint\":\"http://a:1\",\
          \"health\":false,\"took\":\"2.902706ms\",\"error\":\"Active Alarm(s): NOSPACE \"}]\n",
     );
@@ -269,11 +269,11 @@ fn health() {
 fn alarms() {
     let alarms = vec![pb::AlarmMember { member_id: 7, alarm: pb::AlarmType::Nospace.into() }];
     let reply = pb::AlarmResponse { header: None, alarms };
-    check(Format::Simple, Reply::AlarmList(&reply), "memberID:7 alarm:NOSPACE\n");
-    check(Format::Json, Reply::AlarmList(&reply), "{\"alarms\":[{\"memberID\":7,\"alarm\":1}]}\n");
+    check(Format::Simple, Printable::AlarmList(&reply), "memberID:7 alarm:NOSPACE\n");
+    check(Format::Json, Printable::AlarmList(&reply), "{\"alarms\":[{\"memberID\":7,\"alarm\":1}]}\n");
     let fields = "\"ClusterID\" : 0\n\"MemberID\" : 0\n\"RaftTerm\" : 0\n\"MemberID\" : 7\n\"AlarmType\" : NOSPACE\n\n";
-    check(Format::Fields, Reply::AlarmList(&reply), fields);
-    check(Format::Json, Reply::AlarmList(&pb::AlarmResponse::default()), "{}\n");
+    check(Format::Fields, Printable::AlarmList(&reply), fields);
+    check(Format::Json, Printable::AlarmList(&pb::AlarmResponse::default()), "{}\n");
 }
 
 #[test]
@@ -290,7 +290,7 @@ fn a_roles_permissions() {
         permission(Type::Readwrite, "pre", "prf"),
     ];
     let reply = pb::AuthRoleGetResponse { header: header(), perm };
-    let reply = Reply::RoleGet { role: "r", reply: &reply };
+    let reply = Printable::RoleGet { role: "r", reply: &reply };
     check(
         Format::Simple,
         reply,
@@ -308,7 +308,7 @@ fn a_roles_permissions() {
 fn json_strings_are_safe_in_html() {
     let reply = pb::AuthUserListResponse { header: None, users: vec!["<a>&\"\\\n\u{2028}é".to_owned()] };
     let expected = "{\"users\":[\"\\u003ca\\u003e\\u0026\\\"\\\\\\n\\u2028é\"]}\n";
-    check(Format::Json, Reply::UserList(&reply), expected);
+    check(Format::Json, Printable::UserList(&reply), expected);
 }
 
 #[test]
@@ -316,10 +316,10 @@ fn forms_that_some_replies_do_not_have() {
     let render = |format, reply| Printer { format, hex: false, values_only: false }.render(reply);
     let users = pb::AuthUserListResponse::default();
     let refused = Err(Failure::new(4, "fields not supported as output format"));
-    assert_eq!(render(Format::Fields, Reply::UserList(&users)), refused);
+    assert_eq!(render(Format::Fields, Printable::UserList(&users)), refused);
     let status = pb::AuthStatusResponse::default();
-    assert_eq!(render(Format::Fields, Reply::AuthStatus(&status)), refused);
+    assert_eq!(render(Format::Fields, Printable::AuthStatus(&status)), refused);
     let refused = Err(Failure::new(4, "protobuf not supported as output format"));
-    assert_eq!(render(Format::Protobuf, Reply::EndpointStatus(&[])), refused);
+    assert_eq!(render(Format::Protobuf, Printable::EndpointStatus(&[])), refused);
     assert_eq!(Format::read("bogus"), Err(Failure::new(4, "unsupported output format")));
 }

@@ -12,7 +12,7 @@ pub(super) use tree::ROOT;
 use super::folders::{cluster, folders, next_step, path, revision_bump};
 use crate::ctl::failure::Failure;
 use crate::progress::Progress;
-use crate::restored::{Found, Restored, key, target};
+use crate::restored::{RestorePoint, Restored, key, target};
 use crate::retention::describe;
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{owner, time};
@@ -32,18 +32,18 @@ const WANTED: &str = "say where the backup is: s3://BUCKET/FOLDER, gs://, az:// 
 /// The place that the only word names, and its orders.
 fn surveyed(values: &Values) -> Result<(Objects, Vec<Run>), Failure> {
     let [url] = &values.words[..] else { return Err(Failure::arguments(WANTED)) };
-    let depot = open(url, Purpose::Read).map_err(anyhow::Error::from)?;
-    let runs = survey(&depot).map_err(anyhow::Error::from)?;
-    Ok((depot, runs))
+    let storage = open(url, Purpose::Read).map_err(anyhow::Error::from)?;
+    let runs = survey(&storage).map_err(anyhow::Error::from)?;
+    Ok((storage, runs))
 }
 
 /// What the flags want restored.
-fn chosen(values: &Values, words: usize) -> Result<Found, Failure> {
+fn chosen(values: &Values, words: usize) -> Result<RestorePoint, Failure> {
     if values.words.len() != words {
         return Err(Failure::arguments(WANTED));
     }
     let target = target(values.text("to")).map_err(Failure::arguments)?;
-    Ok(Found::find(&values.words[0], values.text("order"), target, key(values)?)?)
+    Ok(RestorePoint::find(&values.words[0], values.text("order"), target, key(values)?)?)
 }
 
 pub(super) fn list(values: &Values) -> Result<(), Failure> {
@@ -97,7 +97,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         let (base_bytes, reached) = (source.base().bytes, &Cell::new(Reached::default()));
         let built = build(&folders, &cluster, |seed| {
             let mut progress = Progress::of_bytes();
-            let checkpoint = source.seed(seed, &mut |bytes| progress.tell_of(bytes, base_bytes))?;
+            let checkpoint = source.seed(seed, &mut |bytes| progress.report_of(bytes, base_bytes))?;
             let on_top = move |store: &mut Store| {
                 reached.set(source.replay(store, &mut |bytes| progress.tell(base_bytes + bytes))?);
                 Ok(())
@@ -108,7 +108,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         Ok((built, reached.get()))
     })?;
 
-    outcome.tell_notes();
+    outcome.print_notes();
     let (url, data) = (&values.words[0], folders.data.display());
     println!("Restored {url} into {data}: revision {}", built.checkpoint.revision);
     println!("It holds {}.", outcome.moment());
@@ -126,7 +126,7 @@ pub(super) fn export(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 2)?;
     found.accepts_differences = values.is_set("accept-differences");
     let (restored, outcome) = Restored::of(&mut found)?;
-    outcome.tell_notes();
+    outcome.print_notes();
     restored.export(&path(file))?;
 
     let revision = outcome.reached.revision;

@@ -6,9 +6,9 @@ use crate::point::now_s;
 use crate::retention::Given;
 use quorate_backup::catalog::Run;
 use quorate_backup::choice::has_rival;
-use quorate_backup::depot::Depot;
 use quorate_backup::manifest::SILENCE_S_MAX;
 use quorate_backup::retention::superfluous;
+use quorate_backup::storage::ObjectStorage;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::size_text;
 use quorate_proto::quoratepb::BackupRetention;
@@ -18,7 +18,7 @@ const FOR_EVER: BackupRetention = BackupRetention { all_s: i64::MAX, hourly_s: i
 
 pub(super) fn prune(values: &Values) -> Result<(), Failure> {
     let given = Given::read(values).map_err(Failure::arguments)?;
-    let ((depot, runs), now_s) = (surveyed(values)?, now_s());
+    let ((storage, runs), now_s) = (surveyed(values)?, now_s());
     let chosen: Vec<&Run> = runs.iter().filter(|run| run.folder.starts_with(values.text("order"))).collect();
     if !given.is_empty() && chosen.iter().any(|run| has_rival(&chosen, run.lineage(), now_s)) {
         let message =
@@ -60,7 +60,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
         println!("{count} of {total} objects would go, {}; nothing was removed.", size_text(bytes));
         return Ok(());
     }
-    depot.remove(&gone).map_err(anyhow::Error::from)?;
+    storage.remove(&gone).map_err(anyhow::Error::from)?;
     println!("Removed {count} of {total} objects, {}.", size_text(bytes));
     Ok(())
 }

@@ -3,12 +3,12 @@
 use super::chosen;
 use crate::ctl::failure::Failure;
 use crate::point::now_s;
-use crate::restored::{Found, Restored};
+use crate::restored::{RestorePoint, Restored};
 use quorate_backup::catalog::{Run, Stretch};
 use quorate_backup::choice::{Target, time};
-use quorate_backup::depot::{Depot, Listed};
 use quorate_backup::names::Name;
 use quorate_backup::object::ReadBack;
+use quorate_backup::storage::{Listed, ObjectStorage};
 use quorate_backup::{key, retention};
 use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
@@ -21,7 +21,7 @@ const FIRST_COPY_S: i64 = 2;
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 1)?;
     let (restored, outcome) = Restored::of(&mut found)?;
-    outcome.tell_notes();
+    outcome.print_notes();
 
     let is_of_all = outcome.plan.target == Target::End;
     let mut flaws = Flaws::default();
@@ -53,7 +53,7 @@ struct Flaws {
 }
 
 impl Flaws {
-    fn look_at(&mut self, found: &Found, run: &Run) -> anyhow::Result<()> {
+    fn look_at(&mut self, found: &RestorePoint, run: &Run) -> anyhow::Result<()> {
         let manifest = run.manifest.clone().unwrap_or_default();
         if run.folder != found.plan.run.folder && manifest.key_id != key::id_of(found.key.as_ref()) {
             self.lines.push(format!("Order {} was not read: it needs {}.", run.folder, key::describe(manifest.key_id)));
@@ -73,7 +73,7 @@ impl Flaws {
 }
 
 /// Reads the objects that the restore did not. Returns what is wrong with each that is damaged.
-fn damaged(found: &Found, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
+fn damaged(found: &RestorePoint, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
     let (base, logs) = (found.plan.base, found.plan.run.behind(found.plan.base.index));
     let was_read = |name: &Name| match name {
         _ if run.folder != found.plan.run.folder => false,
@@ -90,14 +90,14 @@ fn damaged(found: &Found, run: &Run) -> anyhow::Result<BTreeMap<String, String>>
     Ok(damaged)
 }
 
-fn damage_of(found: &Found, run: &Run, object: &Listed) -> anyhow::Result<Option<String>> {
+fn damage_of(found: &RestorePoint, run: &Run, object: &Listed) -> anyhow::Result<Option<String>> {
     let mut read_back = ReadBack::new(object.clone(), found.key.clone());
     loop {
-        match read_back.step(&found.depot) {
+        match read_back.step(&found.storage) {
             Ok(None) => {}
             Ok(Some(verdict)) => return Ok(verdict.err().map(|reason| reason.to_string())),
             // The members may have joined or pruned it meanwhile.
-            Err(_) if found.depot.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => {
+            Err(_) if found.storage.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => {
                 return Ok(None);
             }
             Err(error) => return Err(error.into()),

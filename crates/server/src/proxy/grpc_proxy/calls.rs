@@ -20,7 +20,7 @@ use quorate_net::grpc::request::framed_bytes;
 use quorate_net::grpc::response::Messages;
 use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{Held, Opened};
+use quorate_net::load::{MemoryPermit, Opened};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_proto::method::{Kind, Method, Property};
@@ -72,9 +72,10 @@ pub(super) async fn answer(
 
             // All clients share the proxy's connections to the members. So a client is charged twice what a member charges, and
             // runs out of room here before the proxy does there.
-            let decoded = origin.admit(method, &message, TXN_LEVELS_MAX).await?;
-            let copies =
-                connection.hold_request(message.len() + decoded.as_ref().map_or(0, Held::amount)).ok_or(NO_ROOM)?;
+            let decoded = origin.reserve_decoding(method, &message, TXN_LEVELS_MAX).await?;
+            let copies = connection
+                .hold_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
+                .ok_or(NO_ROOM)?;
 
             let message = placed(proxy, method, message)?;
             if message.len() > bytes_max {

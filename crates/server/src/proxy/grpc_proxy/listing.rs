@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Pause before a registration that failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long the cluster may take to say who is registered, or to take note.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// See the module.
 pub(super) struct Listing {
@@ -45,7 +45,7 @@ pub(super) async fn members(proxy: &Proxy, metadata: &HeaderMap) -> MemberListRe
     let mut answer = MemberListResponse::default();
     if !prefix.is_empty() {
         // As the caller, whom the cluster knows; whoever may not look is told of this proxy alone.
-        if let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, registered(proxy, metadata)).await {
+        if let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, registered(proxy, metadata)).await {
             answer.header = found.header;
             answer.members = found.kvs.iter().filter_map(|kv| read_entry(&kv.value)).collect();
         }
@@ -114,7 +114,7 @@ async fn renew(proxy: &Proxy, lease: i64) {
             let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
             Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))
         };
-        match tokio::time::timeout(PATIENCE, asking).await {
+        match tokio::time::timeout(TIMEOUT, asking).await {
             Ok(Ok(0)) => return,
             Ok(Ok(_)) => renewed = tokio::time::Instant::now(),
             Ok(Err(_)) | Err(_) => {}

@@ -19,8 +19,8 @@ use crate::http::profiles;
 use crate::proxy::discover::discover;
 use crate::proxy::{block_on, start_flags};
 use crate::remote::{Remote, RemoteSettings};
-use crate::request::{Door, Origin};
-use crate::service::tell_ready;
+use crate::request::{ClientProtocol, Origin};
+use crate::service::notify_ready;
 use cache::Cache;
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
@@ -56,7 +56,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long calls that are under way may take to end when the proxy stops.
 const FAREWELL: Duration = Duration::from_millis(500);
 /// How long the cluster may take to list its members.
-const SYNC_PATIENCE: Duration = Duration::from_secs(5);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shared by all connections.
 struct Proxy {
@@ -97,7 +97,7 @@ async fn run(flags: &Values) -> Result<(), String> {
     let found = discover(flags, "cacert").await?;
     let endpoints = match found.is_empty() {
         true => settings.endpoints.clone(),
-        false => found.iter().map(super::discover::Found::address).collect(),
+        false => found.iter().map(super::discover::Discovered::address).collect(),
     };
     let dialer = |protocol| TlsDialer::new(&settings.member_tls, protocol).map_err(|error| error.to_string());
     let remote = RemoteSettings {
@@ -156,7 +156,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
                 let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
-                let origin = Origin::new(Door::Grpc, &info);
+                let origin = Origin::new(ClientProtocol::Grpc, &info);
                 let answer =
                     move |request, stopping| answer(proxy.clone(), origin.clone(), request, stopping, only_pages);
                 // A broken connection is its client's own matter.
@@ -182,7 +182,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
         tokio::spawn(follow_members(proxy.clone(), interval));
     }
     tracing::info!(address, endpoints = proxy.remote.endpoints().join(","), "started gRPC proxy");
-    tell_ready();
+    notify_ready();
     let signal = signals.next().await;
     tracing::info!(signal, "stop listening gRPC proxy client requests");
     // Clients are told where else to go before they lose this one.
@@ -243,7 +243,7 @@ async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
-        let answer = proxy.remote.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_PATIENCE).await;
+        let answer = proxy.remote.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
         let list: MemberListResponse = match answer {
             Ok(list) => list,
             Err(status) => {

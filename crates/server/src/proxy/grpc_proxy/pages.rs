@@ -27,11 +27,11 @@ const TEXT: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4");
 /// The key that the checks read, as in etcd; whether it exists does not matter.
 const HEALTH_KEY: &[u8] = b"a";
 /// How long a read may take before the cluster counts as not healthy.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a watch may take to stand.
-const WATCH_PATIENCE: Duration = Duration::from_secs(3);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a member may take to show its figures.
-const PAGE_PATIENCE: Duration = Duration::from_secs(5);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Pages that are being fetched from members. Each takes a connection and is held whole.
 static FETCHES: Semaphore = Semaphore::const_new(64);
@@ -63,7 +63,7 @@ async fn cluster_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), count_only: true, ..RangeRequest::default() };
     let asking =
         upstream::whole(proxy, &proxy.unattributed, Method::Range, HeaderMap::new(), request.encode_to_vec().into());
-    match timeout(READ_PATIENCE, asking).await {
+    match timeout(READ_TIMEOUT, asking).await {
         Ok(Ok(_)) => Ok(()),
         // Who has users judges everybody who asks: it is alive.
         Ok(Err(Status { code: Code::PermissionDenied, .. })) => Ok(()),
@@ -82,7 +82,7 @@ async fn proxy_health(proxy: &Arc<Proxy>) -> Result<(), String> {
         let mut watch = proxy.remote.converse(Method::Watch, &HeaderMap::new(), request).await?;
         watch.answers.next().await
     };
-    match timeout(WATCH_PATIENCE, asking).await {
+    match timeout(WATCH_TIMEOUT, asking).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(status)) => Err(format!("WATCH ERROR:{}", status.message)),
         Err(_) => Err("WATCH TIMEOUT".to_owned()),
@@ -96,7 +96,7 @@ async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
     };
     for endpoint in proxy.remote.endpoints() {
         let Ok(address) = parse_url(&endpoint) else { continue };
-        match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_PATIENCE).await {
+        match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_TIMEOUT).await {
             Ok(answer) if answer.status == StatusCode::OK => return content(TEXT, answer.body),
             Ok(_) | Err(_) => {}
         }

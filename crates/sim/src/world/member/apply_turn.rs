@@ -4,7 +4,7 @@
 
 use super::super::{Event, World, integrity};
 use super::{End, MAINTAIN_BYTES, Process, StoreWork, doors};
-use crate::history::{Answer, Outcome};
+use crate::history::{Observed, Outcome};
 use crate::plant::Plant;
 use quorate_node::api::{CommittedEntry, Input, Payload, SnapshotPoint};
 use quorate_node::apply::{News, Step, Task};
@@ -25,7 +25,9 @@ impl World {
         if process.apply_task.is_some() {
             return;
         }
-        let Some(task) = process.applier.next_postponed().or_else(|| process.apply_queue.pop_front()) else { return };
+        let Some(task) = process.apply_loop.next_postponed().or_else(|| process.apply_queue.pop_front()) else {
+            return;
+        };
         let disk_us = self.scenario.disk_us;
         let delay_us = match &task {
             // One entry may take very long, but not all of many.
@@ -47,11 +49,11 @@ impl World {
         let overtakes = self.options.plant == Some(Plant::Overtake);
         let process = self.process(member);
         let step = match process.apply_task.take().expect("a turn ends what it began") {
-            Task::InTurn(work) if overtakes && process.applier.is_stalled() => {
+            Task::InTurn(work) if overtakes && process.apply_loop.is_stalled() => {
                 self.planted += 1;
                 Some(Step::Own(work))
             }
-            task => process.applier.admit(task),
+            task => process.apply_loop.admit(task),
         };
         self.pass_on(member);
         let result = match step {
@@ -68,7 +70,7 @@ impl World {
         };
         match result {
             Err(error @ DiskError::Corrupt { .. })
-                if self.can_repair(member) && self.process(member).applier.has_others() =>
+                if self.can_repair(member) && self.process(member).apply_loop.has_others() =>
             {
                 self.found_broken(member, &error.to_string());
                 self.kick_apply(member);
@@ -79,8 +81,8 @@ impl World {
                 self.observe_size(member);
                 let due = self.scenario.checkpoint_bytes;
                 let process = self.process(member);
-                if process.applier.store.bytes_since_checkpoint() > due
-                    && (process.applier.is_at_rest() || overtakes)
+                if process.apply_loop.store.bytes_since_checkpoint() > due
+                    && (process.apply_loop.is_at_rest() || overtakes)
                     && !process.checkpoint_queued
                 {
                     process.checkpoint_queued = true;
@@ -95,7 +97,7 @@ impl World {
 
     /// What came of the last task.
     pub(in crate::world) fn pass_on(&mut self, member: usize) {
-        for news in self.process(member).applier.take_news() {
+        for news in self.process(member).apply_loop.take_news() {
             match news {
                 News::Node(input) => {
                     self.counts.rounds += u64::from(matches!(*input, Input::DigestAsked { .. }));
@@ -121,7 +123,7 @@ impl World {
                 }
                 News::Differs(named) => self.named(named),
                 News::BrokenAlone(_) => {}
-                News::NobodyToRepair => return self.end(member, End::Irreparable),
+                News::NoRepairSource => return self.end(member, End::Irreparable),
                 News::TooMuchHeld => unreachable!("a run is small"),
             }
         }
@@ -139,10 +141,10 @@ impl World {
 
     fn apply_entries(&mut self, member: usize) -> Result<(), DiskError> {
         let mut leases: Vec<LeaseChange> = Vec::new();
-        while let Some(entry) = self.process(member).applier.next_entry() {
+        while let Some(entry) = self.process(member).apply_loop.next_entry() {
             let entry = self.looked_at(member, entry);
-            let Process { applier, waiters, .. } = self.process(member);
-            let Some(outcome) = applier.apply(entry, &|id| waiters.contains_key(&id))? else { break };
+            let Process { apply_loop, waiters, .. } = self.process(member);
+            let Some(outcome) = apply_loop.apply(entry, &|id| waiters.contains_key(&id))? else { break };
             if outcome.members_changed {
                 self.refresh_ways(member);
             }
@@ -156,13 +158,13 @@ impl World {
         }
         self.expire_early(member, &leases);
         let process = self.process(member);
-        if let Some(index) = process.applier.take_reached() {
+        if let Some(index) = process.apply_loop.take_reached() {
             self.tell(member, Input::Applied { index, leases });
         }
         let process = self.process(member);
-        match process.applier.doubt().map(|reason| DiskError::corrupt("store", 0, reason)) {
+        match process.apply_loop.doubt().map(|reason| DiskError::corrupt("store", 0, reason)) {
             Some(error) if !self.can_repair(member) => return Err(error),
-            _ => self.process(member).applier.conclude(),
+            _ => self.process(member).apply_loop.conclude(),
         }
         self.pass_on(member);
         Ok(())
@@ -205,7 +207,7 @@ impl World {
             let Some(call) = self.process(member).waiters.remove(&id) else { continue };
             let outcome = match reply {
                 Ok(Reply { revision, body }) => match doors::body_of(body) {
-                    Ok(body) => Outcome::Answered(Answer::Command { revision, body }),
+                    Ok(body) => Outcome::Answered(Observed::Command { revision, body }),
                     // The write stands; what it was to show cannot be read here.
                     Err(_) if self.may_lack_records(member) => Outcome::Unknown,
                     Err(error) => Outcome::Rejected(error),
@@ -240,7 +242,7 @@ impl World {
     }
 
     fn observe_state(&mut self, member: usize) {
-        if self.differs(member) || !self.process(member).applier.is_at_rest() {
+        if self.differs(member) || !self.process(member).apply_loop.is_at_rest() {
             return;
         }
         let stats = self.process(member).reader.stats();
@@ -252,7 +254,7 @@ impl World {
 
     fn build_snapshot(&mut self, member: usize) {
         let process = self.process(member);
-        let built = process.applier.store.snapshot();
+        let built = process.apply_loop.store.snapshot();
         let point = SnapshotPoint {
             index: built.checkpoint.applied_index,
             term: built.checkpoint.applied_term,
@@ -267,14 +269,14 @@ impl World {
     fn install(&mut self, member: usize, point: SnapshotPoint) -> Result<(), DiskError> {
         let process = self.process(member);
         let received = process.installing.take().expect("a snapshot is installed after it arrived");
-        process.applier.store.install(received)?;
+        process.apply_loop.store.install(received)?;
         process.built = None;
         self.machines[member].differs = None;
         self.counts.snapshots += 1;
         self.refresh_ways(member);
         self.trace.note(self.now_us, "snapshot installed", &[member as u64 + 1, point.index]);
         // Callers whose commands lie within the snapshot never hear of them: their clients give up by themselves.
-        self.process(member).applier.installed(point);
+        self.process(member).apply_loop.installed(point);
         self.pass_on(member);
         self.apply_entries(member)
     }
@@ -282,7 +284,7 @@ impl World {
     /// What it holds is fixed; it is written while entries are applied.
     fn begin_checkpoint(&mut self, member: usize) -> Result<(), DiskError> {
         let process = self.process(member);
-        process.checkpoint = Some(process.applier.store.begin_checkpoint()?);
+        process.checkpoint = Some(process.apply_loop.store.begin_checkpoint()?);
         let delay_us = self.disk_delay_us(member, self.scenario.disk_us * 4);
         let life = self.machines[member].life;
         self.after(delay_us, Event::CheckpointDone { member, life });
@@ -301,7 +303,7 @@ impl World {
         let process = self.process(member);
         let Some(writing) = process.checkpoint.take() else { return Ok(()) };
         process.checkpoint_queued = false;
-        let index = process.applier.store.end_checkpoint(writing.write())?;
+        let index = process.apply_loop.store.end_checkpoint(writing.write())?;
         // Files may have become superfluous.
         process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
         self.counts.checkpoints += 1;
@@ -311,7 +313,7 @@ impl World {
     }
 
     fn maintain(&mut self, member: usize) -> Result<(), DiskError> {
-        let store = &mut self.process(member).applier.store;
+        let store = &mut self.process(member).apply_loop.store;
         let more = store.maintain(MAINTAIN_BYTES)?;
         store.give_back(MAINTAIN_BYTES);
         self.trace.note(self.now_us, "maintain", &[member as u64 + 1, u64::from(more)]);
@@ -325,7 +327,7 @@ impl World {
     pub(in crate::world) fn compacted(&mut self, member: usize) {
         if self.machines[member].process.is_some() {
             if self.counts.checkpoints.is_multiple_of(3) {
-                self.process(member).applier.store.defragment();
+                self.process(member).apply_loop.store.defragment();
             }
             self.queue_maintain(member);
         }

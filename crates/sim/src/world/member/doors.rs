@@ -2,7 +2,7 @@
 
 use super::super::World;
 use super::End;
-use crate::history::{Answer, Outcome, Request};
+use crate::history::{Observed, Outcome, Request};
 use crate::model::Body;
 use crate::plant::Plant;
 use quorate_node::api::Input;
@@ -95,7 +95,7 @@ impl World {
         let Some(call) = self.process(member).lease_questions.remove(&ticket) else { return };
         let renews = matches!(self.calls[call].request, Request::LeaseAtLeader { renews: true, .. });
         self.counts.renewals += u64::from(renews && remaining_ms.is_some());
-        self.answer(call, Outcome::Answered(Answer::Remaining(remaining_ms)));
+        self.answer(call, Outcome::Answered(Observed::Remaining(remaining_ms)));
     }
 
     pub(in crate::world) fn serve_read(&mut self, member: usize, ticket: u64) {
@@ -106,7 +106,7 @@ impl World {
 
     /// Reads the store as it is.
     pub(in crate::world) fn serve_range(&mut self, member: usize, call: usize, request: &RangeRequest) {
-        if self.process(member).applier.is_quarantined() {
+        if self.process(member).apply_loop.is_quarantined() {
             self.answer(call, Outcome::Refused);
             return;
         }
@@ -123,7 +123,7 @@ impl World {
             let (revision, count, more) = (reply.revision, reply.count, reply.more);
             let kvs = reply.items.decode()?;
             let response = quorate_proto::etcdserverpb::RangeResponse { header: None, kvs, more, count };
-            Ok(Answer::Range { revision, response })
+            Ok(Observed::Range { revision, response })
         });
         match outcome {
             Ok(answer) => self.answer(call, Outcome::Answered(answer)),

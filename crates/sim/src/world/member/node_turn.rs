@@ -113,7 +113,7 @@ impl World {
             Effect::Send { to, message } => self.send(member, to as usize - 1, &message),
             Effect::SendSnapshot { to, message } => self.send_snapshot(member, to, message),
             Effect::Apply(entries) => self.hand_over(member, Task::Entries(entries)),
-            Effect::LendRecords { to, request } => self.lend_records(member, to, &request),
+            Effect::SendRecords { to, request } => self.lend_records(member, to, &request),
             Effect::RepairRecords { from, reply } => self.hand_over(member, Task::RepairRecords { from, reply }),
             Effect::RecordsLost => self.hand_over(member, Task::RecordsLost),
             Effect::BuildSnapshot => self.hand_over(member, Task::BuildSnapshot),
@@ -133,7 +133,7 @@ impl World {
                     format!("member {} has committed an entry {index} that its leader does not have", member + 1);
                 self.found(Violation::new("log", what));
             }
-            Effect::NobodyToRepair => self.hand_over(member, Task::GiveUpRepair),
+            Effect::NoRepairSource => self.hand_over(member, Task::GiveUpRepair),
             Effect::ReadReady { tickets } => {
                 for ticket in tickets {
                     let life = self.machines[member].life;

@@ -49,7 +49,7 @@ pub struct KeptFiles(Vec<Weak<SegmentSet>>);
 
 impl KeptFiles {
     /// Returns whether the reply keeps files open that the store has deleted, so that their disk space cannot be freed.
-    pub fn are_needed_by_nobody_else(&self) -> bool {
+    pub fn pins_deleted_files(&self) -> bool {
         self.0.iter().filter_map(Weak::upgrade).any(|view| view.keeps_deleted_files())
     }
 }

@@ -1,7 +1,7 @@
 //! The power goes at every single operation of a random workload: what is found afterwards is exactly the state of the
 //! latest durable checkpoint, or of the one that was being written.
 
-use super::{Home, Known, SnapshotSource, offer};
+use super::{Known, SnapshotSource, StoreFolder, offer};
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
@@ -26,7 +26,7 @@ type Contents = Vec<(Vec<u8>, Vec<(Version, Bytes)>)>;
 /// A store in small: what the layers above do with the log, the index and the checkpoints.
 struct MiniStore {
     disk: Arc<dyn Disk>,
-    home: Home,
+    home: StoreFolder,
     log: RevLog,
     index: KeyIndex,
     revision: i64,
@@ -64,7 +64,7 @@ impl MiniStore {
     fn open(disk: &MemoryDisk, seed: u64) -> Result<Self, DiskError> {
         let hostile = HostileContents::new(seed).with_files_of(disk);
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (home, checkpoint) = Home::open(disk.clone(), "data")?;
+        let (home, checkpoint) = StoreFolder::open(disk.clone(), "data")?;
         let checkpoint = checkpoint.unwrap_or(Checkpoint { revision: 1, ..Checkpoint::default() });
         let (log, index) = open_log(&disk, &home.folder(), &checkpoint)?;
         let Checkpoint { revision, compact_revision, applied_index: applied, .. } = checkpoint;
@@ -180,7 +180,7 @@ impl MiniStore {
         let mut sink = self.home.receive(self.log.view(), true)?;
         if self.applied.is_multiple_of(2) {
             let mut known = Known::default();
-            sink.tell_own(&offer(&checkpoint), &mut |piece| known.take(&piece).is_ok());
+            sink.list_own(&offer(&checkpoint), &mut |piece| known.take(&piece).is_ok());
             source = source.without(known.finish());
         }
         while let Some(piece) = source.next()? {

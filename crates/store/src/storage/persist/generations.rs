@@ -26,7 +26,7 @@ const FIRST_GENERATION: u64 = 1;
 
 /// The store's folder: `CURRENT` names the generation in use, each generation is a folder with its segments and its
 /// checkpoint. A snapshot from another member is written as a new generation and becomes current by one rename.
-pub struct Home {
+pub struct StoreFolder {
     disk: Arc<dyn Disk>,
     root: String,
     generation: u64,
@@ -96,7 +96,7 @@ pub(super) fn missing_checkpoint(folder: &str) -> DiskError {
     DiskError::corrupt(format!("{folder}/{CHECKPOINT}"), 0, "the file is missing")
 }
 
-impl Home {
+impl StoreFolder {
     /// Opens the folder (creating it when absent), finds the current generation and its checkpoint, removes leftovers.
     ///
     /// No checkpoint means that none was ever written: the store is new.

@@ -82,7 +82,7 @@ impl Destination<'_> {
     fn share(&self, own: &SegmentSet, segment: &Segment) -> Option<Shared> {
         let reference = segment.reference();
         // A worn file may still hold what was repaired in memory only.
-        let is_whole = || match self.is_sound && !segment.condition().is_worn() {
+        let is_whole = || match self.is_sound && !segment.condition().needs_rewrite() {
             true => is_complete(self.disk, own.folder(), &reference),
             false => verify_segment(self.disk, own.folder(), &reference).is_ok(),
         };

@@ -1,6 +1,6 @@
 //! Generations, checkpoints and the snapshot stream: what is kept, what is refused, and that a refusal changes nothing.
 
-use super::{Arrived, Home, Known, Received, SnapshotSource, offer};
+use super::{Arrived, Known, Received, SnapshotSource, StoreFolder, offer};
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
@@ -21,8 +21,8 @@ fn shared(disk: &MemoryDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-fn open(disk: &MemoryDisk) -> Result<(Home, Option<Checkpoint>), DiskError> {
-    Home::open(shared(disk), ROOT)
+fn open(disk: &MemoryDisk) -> Result<(StoreFolder, Option<Checkpoint>), DiskError> {
+    StoreFolder::open(shared(disk), ROOT)
 }
 
 fn append(log: &mut RevLog, main: i64) {
@@ -44,7 +44,7 @@ fn append_value(log: &mut RevLog, main: i64, value_bytes: usize) {
 /// A store with a checkpoint over some segments, the last of which may still grow.
 struct Fixture {
     disk: MemoryDisk,
-    home: Home,
+    home: StoreFolder,
     log: RevLog,
     checkpoint: Checkpoint,
 }
@@ -96,7 +96,7 @@ impl Fixture {
 }
 
 /// A member without anything that takes a stream.
-fn receive(home: &Home, stream: &[u8]) -> Result<super::Received, DiskError> {
+fn receive(home: &StoreFolder, stream: &[u8]) -> Result<super::Received, DiskError> {
     let mut sink = home.receive(SegmentSet::none(), true)?;
     sink.write(stream)?;
     sink.finish()
@@ -353,7 +353,7 @@ fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) 
     let (_, log, checkpoint, _) = log_of(&mut value_bytes.into_iter());
     let mut sink = home.receive(little.view(), true).unwrap();
     let mut known = Known::default();
-    sink.tell_own(&[], &mut |piece| known.take(&piece).is_ok());
+    sink.list_own(&[], &mut |piece| known.take(&piece).is_ok());
     let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap().without(known.finish());
     let mut lengths = Vec::new();
     while let Some(piece) = source.next().unwrap() {
@@ -385,7 +385,7 @@ fn records_arrive_however_long_they_are() {
 fn send_difference(from: &Fixture, to: &Fixture, is_sound: bool) -> (usize, u64, Received) {
     let mut sink = to.home.receive(to.log.view(), is_sound).unwrap();
     let mut known = Known::default();
-    sink.tell_own(&offer(&from.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    sink.list_own(&offer(&from.checkpoint), &mut |piece| known.take(&piece).is_ok());
     let mut source = SnapshotSource::new(&from.checkpoint, &from.log.view()).unwrap().without(known.finish());
     let mut sent = 0;
     while let Some(piece) = source.next().unwrap() {
@@ -454,7 +454,7 @@ fn a_segment_with_a_broken_byte_is_not_shared_by_a_store_that_has_found_damage()
         break_bytes(|ahead, behind, position, wanted| {
             if is_repaired {
                 // The file is as it was until its records are moved.
-                behind.log.view().ordered().iter().for_each(|segment| segment.condition().looked_through());
+                behind.log.view().ordered().iter().for_each(|segment| segment.condition().mark_examined());
             }
             let (.., received) = send_difference(ahead, behind, is_repaired);
             assert!(records_of(&behind.disk, &received.folder, &received.checkpoint) == wanted, "byte {position}");

@@ -3,7 +3,7 @@
 //! Changes nothing on a disk that refuses to be changed, and goes on behind what it finds. Invariant: what is found sound
 //! here opens, and what is not is named with file and offset.
 
-use super::generations::{Home, missing_checkpoint};
+use super::generations::{StoreFolder, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use crate::storage::revlog::{RevLog, RevLogConfig, verify_segment};
@@ -30,7 +30,7 @@ pub struct StoreReport {
 /// Reads everything below `root`.
 pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
     let mut report = StoreReport::default();
-    let home = match Home::open(disk.clone(), root) {
+    let home = match StoreFolder::open(disk.clone(), root) {
         Ok((mut home, checkpoint)) => {
             report.checkpoint = checkpoint;
             report.redundant = home.take_damaged();

@@ -20,7 +20,7 @@ pub(crate) struct Condition {
     /// Whether a read has found damage since the segment was last examined.
     is_suspect: AtomicBool,
     /// Whether the damaged file was examined, so that its live records can and should be moved to a new file.
-    is_worn: AtomicBool,
+    needs_rewrite: AtomicBool,
     /// Number of rewrites of this segment that failed at a broken record.
     failed_moves: AtomicU32,
     is_patched: AtomicBool,
@@ -37,21 +37,21 @@ impl Condition {
         self.is_suspect.load(Acquire)
     }
 
-    pub(crate) fn is_worn(&self) -> bool {
-        self.is_worn.load(Acquire)
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        self.needs_rewrite.load(Acquire)
     }
 
     /// Records that the segment was examined and that none of its live records still needs repair. The segment can then
     /// be rewritten.
-    pub(crate) fn looked_through(&self) {
-        self.is_worn.store(true, Release);
+    pub(crate) fn mark_examined(&self) {
+        self.needs_rewrite.store(true, Release);
         self.is_suspect.store(false, Release);
     }
 
     /// Records that a rewrite failed at a broken record, so the segment must be examined again. Returns the number of
     /// such failures so far.
-    pub(super) fn moved_in_vain(&self) -> u32 {
-        self.is_worn.store(false, Release);
+    pub(super) fn note_failed_rewrite(&self) -> u32 {
+        self.needs_rewrite.store(false, Release);
         self.failed_moves.fetch_add(1, Release) + 1
     }
 

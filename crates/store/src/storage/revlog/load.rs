@@ -85,7 +85,7 @@ impl Opening {
     }
 
     /// Reads the next segment that a checkpoint names, and tells what is not dead in it. After an error the log is lost.
-    pub(crate) fn read(&mut self, reference: &SegmentRef, tell: &mut Tell<'_>) -> Result<(), DiskError> {
+    pub(crate) fn read(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<(), DiskError> {
         let is_in_place = self.growing.is_none()
             && !self.dead.contains_key(&reference.id)
             && reference.length >= HEADER_BYTES.into()
@@ -95,16 +95,16 @@ impl Opening {
             return Err(DiskError::corrupt(segment_path(&self.folder, reference.id), 0, what));
         }
         if reference.sealed {
-            let segment = self.read_sealed(reference, tell)?;
+            let segment = self.read_sealed(reference, visit)?;
             self.sealed.push(segment);
         } else {
-            self.growing = Some(self.read_growing(reference, tell)?);
+            self.growing = Some(self.read_growing(reference, visit)?);
         }
         Ok(())
     }
 
     /// A sealed segment: from its footer, or from its records when the footer is broken and they are not.
-    fn read_sealed(&mut self, reference: &SegmentRef, tell: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
+    fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
         let is_complete = segment.written() == reference.length;
         let footer = if is_complete { read_footer(&segment)? } else { None };
@@ -113,7 +113,7 @@ impl Opening {
             None => rebuild_footer(&segment, reference)?,
         };
         let mut dead = Deaths::of(&segment, reference)?;
-        let span = self.tell_footer(&segment, &footer, &mut dead, tell)?;
+        let span = self.visit_footer(&segment, &footer, &mut dead, visit)?;
         self.take_deaths(&segment, dead)?;
         segment.set_records(span, footer.records_end, true, Contents::named(&reference.contents));
         Ok(segment)
@@ -123,7 +123,7 @@ impl Opening {
     fn read_growing(
         &mut self,
         reference: &SegmentRef,
-        tell: &mut Tell<'_>,
+        visit: &mut Tell<'_>,
     ) -> Result<(Arc<Segment>, FooterBuilder), DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
         let length = segment.written();
@@ -141,7 +141,7 @@ impl Opening {
             span.push(record.parts.revision.main, record.offset);
             let fields = summary.push(&segment, &record)?;
             let location = Location { segment: segment.id(), offset: record.offset, length: record.bytes.len() as u32 };
-            self.tell(&segment, record.parts.revision, location, &fields, &mut dead, tell)?;
+            self.visit(&segment, record.parts.revision, location, &fields, &mut dead, visit)?;
         }
         self.take_deaths(&segment, dead)?;
         segment.set_records(span, records_end, false, summary.contents);
@@ -156,12 +156,12 @@ impl Opening {
         Ok(())
     }
 
-    fn tell_footer(
+    fn visit_footer(
         &mut self,
         segment: &Segment,
         footer: &Footer,
         dead: &mut Deaths,
-        tell: &mut Tell<'_>,
+        visit: &mut Tell<'_>,
     ) -> Result<Span, DiskError> {
         let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
         let mut span = Span::default();
@@ -171,7 +171,7 @@ impl Opening {
             let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
             span.push(entry.revision.main, entry.offset);
             let location = Location { segment: segment.id(), offset: entry.offset, length: entry.length };
-            self.tell(segment, entry.revision, location, &entry.fields, dead, tell)?;
+            self.visit(segment, entry.revision, location, &entry.fields, dead, visit)?;
             count += 1;
         }
         if cursor.offset() != footer.records_end || count != footer.count {
@@ -180,14 +180,14 @@ impl Opening {
         Ok(span)
     }
 
-    fn tell(
+    fn visit(
         &mut self,
         segment: &Segment,
         revision: Revision,
         location: Location,
         fields: &KeyFields<'_>,
         dead: &mut Deaths,
-        tell: &mut Tell<'_>,
+        visit: &mut Tell<'_>,
     ) -> Result<(), DiskError> {
         if revision <= self.last {
             let (found, last) = (revision, self.last);
@@ -198,7 +198,7 @@ impl Opening {
         if dead.meet(location) {
             return Ok(());
         }
-        tell(LoadedEntry {
+        visit(LoadedEntry {
             key: fields.key,
             revision,
             create_revision: fields.create_revision,

@@ -38,6 +38,6 @@ pub(crate) use contents::CONTENTS_BYTES;
 pub(crate) use load::Opening;
 pub(crate) use record::{decode, key_fields};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
-pub(crate) use salvage::{Found, salvage};
+pub(crate) use salvage::{Salvaged, salvage};
 pub(crate) use scan::{Blocks, check_segment, complete_segment, copy_records, is_complete, verify_segment};
 pub(crate) use segment::{FORMAT_VERSION, HEADER_BYTES, Segment, encode_header, segment_path};

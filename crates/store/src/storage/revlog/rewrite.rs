@@ -114,7 +114,7 @@ impl Rewriting {
     /// Notes that the move failed at a broken record; whether there is no sense in trying again.
     fn failed(&self) -> bool {
         let suspects = self.sources.iter().filter(|source| source.condition().is_suspect());
-        suspects.map(|source| source.condition().moved_in_vain()).max().is_some_and(|times| times > MOVES_MAX)
+        suspects.map(|source| source.condition().note_failed_rewrite()).max().is_some_and(|times| times > MOVES_MAX)
     }
 
     /// New segments that are not in the log's order.
@@ -199,13 +199,13 @@ impl RevLog {
         // Of a segment that was looked through only what is dead can be broken, which is not moved.
         let is_loose =
             || self.dead_bytes_of(segment) * 2 > segment.record_bytes() || self.loose.contains(&segment.id());
-        condition.is_worn() || (!condition.is_suspect() && is_loose())
+        condition.needs_rewrite() || (!condition.is_suspect() && is_loose())
     }
 
     fn is_active_wasteful(&self) -> bool {
         self.active.as_ref().is_some_and(|active| {
             self.is_wasteful(&active.segment)
-                && (active.segment.condition().is_worn()
+                && (active.segment.condition().needs_rewrite()
                     || active.segment.records_end() >= self.config.segment_bytes / ACTIVE_PART_MIN)
         })
     }

@@ -32,7 +32,7 @@ const BROKEN_MAX: usize = 16;
 const RECORD_BYTES_EXPECTED: usize = 2 << 20;
 
 /// What lies at the next place.
-pub(crate) enum Found<'a> {
+pub(crate) enum Salvaged<'a> {
     /// A record that is whole.
     Record { revision: Revision, deletion: bool, fields: KeyFields<'a>, key_value: &'a [u8] },
     /// A record whose value is lost. The rest is the footer's, or what the record itself says beside its wrong checksum.
@@ -42,7 +42,7 @@ pub(crate) enum Found<'a> {
 }
 
 /// Takes what is found.
-type Tell<'a> = &'a mut dyn FnMut(Found<'_>) -> Result<(), DiskError>;
+type Tell<'a> = &'a mut dyn FnMut(Salvaged<'_>) -> Result<(), DiskError>;
 
 /// Tells everything but the dead records. `newest`: no revision is above it.
 pub(crate) fn salvage(
@@ -132,9 +132,9 @@ impl<'a> Pass<'a> {
             self.last = revision;
             (self.tell)(match found {
                 Some((Parts { payload, .. }, record)) => {
-                    Found::Record { revision, deletion, fields: entry.fields, key_value: &record[payload] }
+                    Salvaged::Record { revision, deletion, fields: entry.fields, key_value: &record[payload] }
                 }
-                None => Found::Lost { revision, deletion, fields: entry.fields },
+                None => Salvaged::Lost { revision, deletion, fields: entry.fields },
             })?;
         }
         Ok(())
@@ -156,21 +156,21 @@ impl<'a> Pass<'a> {
                 expected.push(revision, deletion, &fields, record.len() as u32);
                 self.last = revision;
                 if !self.is_dead(position) {
-                    (self.tell)(Found::Record { revision, deletion, fields, key_value })?;
+                    (self.tell)(Salvaged::Record { revision, deletion, fields, key_value })?;
                 }
                 position += record.len();
             } else if let Some((revision, deletion, fields, length)) = self.remainder_at(position, BROKEN_MAX) {
                 expected.push(revision, deletion, &fields, length as u32);
                 self.last = revision;
                 if !self.is_dead(position) {
-                    (self.tell)(Found::Lost { revision, deletion, fields })?;
+                    (self.tell)(Salvaged::Lost { revision, deletion, fields })?;
                 }
                 position += length;
             } else {
                 // Behind a gap the footer's length tells nothing any more, and so nobody knows where the records end.
                 let end = if is_end_known { self.behind_broken(position) } else { self.bytes.len() };
                 let (path, offset, bytes) = (self.path.clone(), position as u64, (end - position) as u64);
-                (self.tell)(Found::Gap { path, offset, bytes })?;
+                (self.tell)(Salvaged::Gap { path, offset, bytes })?;
                 position = end;
             }
         }

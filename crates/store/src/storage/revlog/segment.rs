@@ -352,7 +352,7 @@ impl Segment {
     }
 
     /// Returns a record's raw bytes from the file without verifying them, or `None` if the disk cannot read them.
-    pub(crate) fn read_as_it_is(&self, location: Location) -> Option<Vec<u8>> {
+    pub(crate) fn read_raw(&self, location: Location) -> Option<Vec<u8>> {
         let mut bytes = vec![0; location.length as usize];
         self.fill_as_it_is(&mut bytes, location.offset.into()).ok().map(|()| bytes)
     }

@@ -10,14 +10,14 @@ use crate::ctl::settings::Settings;
 
 const METRIC: &str = "process_resident_memory_bytes";
 /// How long the page may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The memory that the server at an endpoint has in use.
 ///
 /// # Errors
 /// Why it is not known, for the user.
 pub(super) async fn resident_bytes(settings: &Arc<Settings>, endpoint: &str) -> Result<f64, String> {
-    let page = metrics_page(settings, endpoint, PATIENCE).await;
+    let page = metrics_page(settings, endpoint, TIMEOUT).await;
     value(&page.map_err(|reason| format!("fetch error: {reason}"))?)
 }
 

@@ -62,7 +62,7 @@ pub(crate) async fn perf(mut run: Invocation) -> Result<(), Failure> {
     if auto_defragment {
         defragment(&settings).await?;
     }
-    judge(&stats, f64::from(rate))
+    report(&stats, f64::from(rate))
 }
 
 /// Hands out puts at the rate, for as long as the check lasts.
@@ -98,7 +98,7 @@ async fn clean_up(client: &mut Client, prefix: &str, compacts: bool) -> Result<(
 }
 
 /// Shows what was measured, and whether it is enough.
-fn judge(stats: &Stats, rate: f64) -> Result<(), Failure> {
+fn report(stats: &Stats, rate: f64) -> Result<(), Failure> {
     let (text, passed) = verdict(stats, rate);
     write_out(text.as_bytes())?;
     if passed { Ok(()) } else { Err(Failure::new(failure::SERVER, "")) }

@@ -64,7 +64,7 @@ async fn ensure_still_at(revision: i64, position: &Position, client: &mut Client
 async fn keys(client: &mut Client) -> Result<u64, CallError> {
     let (key, range_end) = range_of(b"");
     let all = pb::RangeRequest { key, range_end, count_only: true, ..Default::default() };
-    Ok(client.call_patiently(all).await?.count.unsigned_abs())
+    Ok(client.call_without_deadline(all).await?.count.unsigned_abs())
 }
 
 /// The revision up to which history is compacted, by binary search from the snapshot's; -1: nothing is.
@@ -114,7 +114,7 @@ async fn leases(client: &mut Client, backup: &Checkpoint, known: &mut Times) -> 
 /// etcd lists the leases that the asked member has applied, so the same member must have caught up.
 async fn lease_ids(client: &mut Client) -> Result<BTreeSet<i64>, Setback> {
     let member_id = catch_up(client).await?.member_id;
-    let reply = client.call_patiently(pb::LeaseLeasesRequest {}).await?;
+    let reply = client.call_without_deadline(pb::LeaseLeasesRequest {}).await?;
     if reply.header.unwrap_or_default().member_id != member_id {
         return Err(Setback::Passing("two members answer at one endpoint".to_owned()));
     }

@@ -93,14 +93,14 @@ impl Source {
                 loop {
                     match tokio::time::timeout(TELL_INTERVAL, &mut running).await {
                         Ok(result) => break result,
-                        Err(_) => tell(&self.told, what, "it takes long"),
+                        Err(_) => log_wait(&self.told, what, "it takes long"),
                     }
                 }
             };
 
             let reason = match result {
                 Ok(value) => return Ok(value),
-                Err(Setback::Call(error)) => self.judge(error)?,
+                Err(Setback::Call(error)) => self.classify(error)?,
                 Err(Setback::Passing(reason)) => reason,
                 Err(Setback::Final(failure)) => return Err(failure),
             };
@@ -110,14 +110,14 @@ impl Source {
 
     /// Tells the user of a failure, and prepares the next attempt.
     pub(super) async fn set_back(&mut self, what: &str, reason: &str) {
-        tell(&self.told, what, reason);
+        log_wait(&self.told, what, reason);
         self.client.leave_endpoint();
         self.needs_login = true;
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 
     /// Returns the reason to wait, or the failure that ends the import.
-    fn judge(&self, error: CallError) -> Result<String, Failure> {
+    fn classify(&self, error: CallError) -> Result<String, Failure> {
         let says = |parts: &[&str]| parts.iter().any(|part| error.message.contains(part));
         let can_log_in = matches!(self.client.settings().identity, Identity::Login { .. });
         let is_refused = says(&NO_RIGHT) || (says(&NO_LOGIN) && !can_log_in);
@@ -139,7 +139,7 @@ impl Source {
     }
 }
 
-fn tell(told: &Cell<Option<Instant>>, what: &str, reason: &str) {
+fn log_wait(told: &Cell<Option<Instant>>, what: &str, reason: &str) {
     if told.get().is_none_or(|told| told.elapsed() >= TELL_INTERVAL) {
         told.set(Some(Instant::now()));
         eprintln!("waiting for etcd to send {what}: {reason}");

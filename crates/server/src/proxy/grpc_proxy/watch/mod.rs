@@ -14,14 +14,14 @@ use bytes::Bytes;
 use futures::stream;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use outbox::{Outbox, Told};
+use outbox::{Outbox, Outgoing};
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, MessageReader, decode, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{Held, Opened, What};
-use quorate_net::shares::Need;
+use quorate_net::load::{MemoryPermit, Opened, Resource};
+use quorate_net::shares::Priority;
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -96,9 +96,9 @@ impl Reading {
         loop {
             let (id, body) = match self.outbox.next().await? {
                 Err(status) => return Some(Err(status)),
-                Ok(Told::Response(id, body)) => (id, body),
-                Ok(Told::Whole(body)) => (0, body),
-                Ok(Told::Progress(id, header)) => {
+                Ok(Outgoing::Response(id, body)) => (id, body),
+                Ok(Outgoing::Whole(body)) => (0, body),
+                Ok(Outgoing::Progress(id, header)) => {
                     let Some(header) = self.pending.lock().heard(id, header) else { continue };
                     let response = WatchResponse { header: Some(header), ..WatchResponse::default() };
                     (NO_WATCHER, response.encode_to_vec().into())
@@ -153,7 +153,7 @@ struct WatcherHandle {
     stop: watch::Sender<bool>,
     asked: Arc<Notify>,
     terms: Arc<Terms>,
-    _held: Held,
+    _held: MemoryPermit,
 }
 
 impl WatcherHandle {
@@ -249,7 +249,7 @@ impl Client {
         }
 
         let client = &self.outbox.connection;
-        let held = client.take(What::Watchers, WATCHER_BYTES + 2 * terms.bytes(), || Need::Ordinary);
+        let held = client.take(Resource::Watchers, WATCHER_BYTES + 2 * terms.bytes(), || Priority::Ordinary);
         let source = Source::new(self.proxy.clone(), client, terms.clone(), start_revision, false);
         let Some((_held, source)) = held.zip(source) else {
             return self.refuse(&TOO_MANY_REQUESTS.message).await;
@@ -297,7 +297,7 @@ impl Client {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        self.outbox.put(Told::Whole(refused.encode_to_vec().into())).await;
+        self.outbox.put(Outgoing::Whole(refused.encode_to_vec().into())).await;
     }
 
     async fn cancel(&mut self, id: i64) {
@@ -305,7 +305,7 @@ impl Client {
         let _ = held.stop.send(true);
         self.proxy.shares.leave(&held.terms, held.serial);
         let cancelled = WatchResponse { header: Some(self.header), canceled: true, ..WatchResponse::default() };
-        self.outbox.put(Told::Response(id, cancelled.encode_to_vec().into())).await;
+        self.outbox.put(Outgoing::Response(id, cancelled.encode_to_vec().into())).await;
     }
 
     /// Asks how far all watchers are. Nobody is told anything while one of them still catches up, as in etcd.

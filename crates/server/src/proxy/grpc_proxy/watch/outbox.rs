@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::{Held, Opened};
+use quorate_net::load::{MemoryPermit, Opened};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use std::collections::VecDeque;
 use tokio::sync::Notify;
@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 4 << 20;
 
 /// One thing to tell.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Told {
+pub(super) enum Outgoing {
     /// An encoded response without an id, for the watcher with this one.
     Response(i64, Bytes),
     /// An encoded response as it is.
@@ -26,7 +26,7 @@ pub(super) enum Told {
     Progress(i64, ResponseHeader),
 }
 
-impl Told {
+impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
             Self::Response(_, body) | Self::Whole(body) => body.len(),
@@ -38,11 +38,11 @@ impl Told {
 #[derive(Default)]
 struct State {
     /// Each with the client's part of its bytes.
-    queue: VecDeque<(Told, usize)>,
+    queue: VecDeque<(Outgoing, usize)>,
     bytes: usize,
     /// The client's part of the bytes, which it shares with others, and the permit for that.
     own_bytes: usize,
-    held: Option<Held>,
+    held: Option<MemoryPermit>,
     /// Nobody reads any more, or the stream ends with `failure` once all is told.
     is_closed: bool,
     failure: Option<Status>,
@@ -83,14 +83,14 @@ impl Outbox {
     }
 
     /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
-    pub(super) fn try_put(&self, told: Told) -> Result<(), Told> {
+    pub(super) fn try_put(&self, told: Outgoing) -> Result<(), Outgoing> {
         self.offer([told], 1).map_err(|[told]| told)
     }
 
     /// Puts all in, or nothing if there is no room; they come back then. `sharers`: how many watchers get the same bytes.
     pub(super) fn offer<All>(&self, all: All, sharers: usize) -> Result<(), All>
     where
-        All: AsRef<[Told]> + IntoIterator<Item = Told>,
+        All: AsRef<[Outgoing]> + IntoIterator<Item = Outgoing>,
     {
         let mut state = self.state.lock();
         if state.is_closed || all.as_ref().is_empty() {
@@ -100,7 +100,7 @@ impl Outbox {
             return Err(all);
         }
         for told in all {
-            let own_bytes = size_of::<Told>() + told.bytes() / sharers;
+            let own_bytes = size_of::<Outgoing>() + told.bytes() / sharers;
             state.bytes += told.bytes();
             state.own_bytes += own_bytes;
             state.queue.push_back((told, own_bytes));
@@ -112,7 +112,7 @@ impl Outbox {
     }
 
     /// Puts something in once there is room.
-    pub(super) async fn put(&self, mut told: Told) {
+    pub(super) async fn put(&self, mut told: Outgoing) {
         loop {
             let emptied = self.emptied.notified();
             match self.try_put(told) {
@@ -124,7 +124,7 @@ impl Outbox {
     }
 
     /// The next thing; `None`: the stream ends.
-    pub(super) async fn next(&self) -> Option<Result<Told, Status>> {
+    pub(super) async fn next(&self) -> Option<Result<Outgoing, Status>> {
         loop {
             {
                 let mut state = self.state.lock();
@@ -176,8 +176,8 @@ mod tests {
     use quorate_net::grpc::status::Code;
     use std::sync::Arc;
 
-    fn told(id: i64, bytes: usize) -> Told {
-        Told::Response(id, Bytes::from(vec![0; bytes]))
+    fn told(id: i64, bytes: usize) -> Outgoing {
+        Outgoing::Response(id, Bytes::from(vec![0; bytes]))
     }
 
     #[tokio::test]

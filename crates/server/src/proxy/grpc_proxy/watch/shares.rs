@@ -5,7 +5,7 @@
 //! client is slow leaves again, and holds up nobody. The invariant: a watcher is given every event from its beginning on,
 //! once and in order, whichever watch it hears them from.
 
-use super::outbox::{Outbox, Told};
+use super::outbox::{Outbox, Outgoing};
 use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
 use crate::proxy::grpc_proxy::Proxy;
 use parking_lot::Mutex;
@@ -58,17 +58,17 @@ impl Watcher {
     }
 
     /// What it has to be told of events that others are told, too.
-    fn told(&self, parts: &[Part], first: i64) -> Vec<Told> {
+    fn told(&self, parts: &[Part], first: i64) -> Vec<Outgoing> {
         let mut told = Vec::with_capacity(parts.len());
         for part in parts {
             if first >= self.next {
-                told.push(Told::Response(self.id, part.body.clone()));
+                told.push(Outgoing::Response(self.id, part.body.clone()));
                 continue;
             }
             let mut response = part.response.clone();
             response.events.retain(|event| event_revision(event).is_some_and(|revision| revision >= self.next));
             if !response.events.is_empty() {
-                told.push(Told::Response(self.id, response.encode_to_vec().into()));
+                told.push(Outgoing::Response(self.id, response.encode_to_vec().into()));
             }
         }
         told
@@ -196,14 +196,16 @@ async fn serve_alone(
             Ok(Heard::Nothing) => Vec::new(),
             Ok(Heard::Created(part)) => {
                 stands = Some(header_of(&part));
-                vec![Told::Response(id, part.body)]
+                vec![Outgoing::Response(id, part.body)]
             }
             Ok(Heard::Events { parts, first, .. }) => watcher.told(&parts, first),
             Ok(Heard::Progress { part, was_asked_for }) => vec![told_progress(id, part, was_asked_for)],
             Ok(Heard::Over(part)) => {
                 // One that never stood has no id.
                 let never_stood = part.response.created;
-                outbox.put(if never_stood { Told::Whole(part.body) } else { Told::Response(id, part.body) }).await;
+                outbox
+                    .put(if never_stood { Outgoing::Whole(part.body) } else { Outgoing::Response(id, part.body) })
+                    .await;
                 return;
             }
             Err(status) => return outbox.close(Some(status)),
@@ -237,8 +239,8 @@ async fn serve_alone(
     }
 }
 
-fn told_progress(id: i64, part: Part, was_asked_for: bool) -> Told {
-    if was_asked_for { Told::Progress(id, header_of(&part)) } else { Told::Response(id, part.body) }
+fn told_progress(id: i64, part: Part, was_asked_for: bool) -> Outgoing {
+    if was_asked_for { Outgoing::Progress(id, header_of(&part)) } else { Outgoing::Response(id, part.body) }
 }
 
 /// Serves all watchers with equal terms until none is left.
@@ -296,7 +298,7 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
             }
             Ok(Heard::Over(part)) => {
                 end(shares.remove(&source.terms), |watcher| {
-                    let told = Told::Response(watcher.id, part.body.clone());
+                    let told = Outgoing::Response(watcher.id, part.body.clone());
                     tokio::spawn(async move { watcher.outbox.put(told).await });
                 });
                 return;

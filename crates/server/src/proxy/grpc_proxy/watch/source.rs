@@ -10,8 +10,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{Held, Opened, What};
-use quorate_net::shares::Need;
+use quorate_net::load::{MemoryPermit, Opened, Resource};
+use quorate_net::shares::Priority;
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -102,7 +102,7 @@ pub(super) struct Source {
     pause: Duration,
     /// The client for which it was made.
     client: Opened,
-    _held: Held,
+    _held: MemoryPermit,
 }
 
 impl Source {
@@ -114,7 +114,7 @@ impl Source {
         start_revision: i64,
         is_created: bool,
     ) -> Option<Self> {
-        let _held = client.take(What::Watchers, SOURCE_BYTES + 2 * terms.bytes(), || Need::Ordinary)?;
+        let _held = client.take(Resource::Watchers, SOURCE_BYTES + 2 * terms.bytes(), || Priority::Ordinary)?;
         Some(Self {
             proxy,
             terms,

@@ -121,7 +121,7 @@ impl SnapshotSink {
     /// Reads what this member has already, and gives `tell` pieces for the sender ([`crate::storage::persist::Known::take`]); when that answers `false` the
     /// rest is not told. `offer`: the sender's ([`crate::storage::persist::offer`]); empty when it makes none. To be called before anything is
     /// written, if the sender wants to know.
-    pub fn tell_own(&mut self, offer: &[u8], tell: &mut dyn FnMut(Vec<u8>) -> bool) {
+    pub fn list_own(&mut self, offer: &[u8], tell: &mut dyn FnMut(Vec<u8>) -> bool) {
         let destination = Destination { disk: &*self.disk, folder: &self.folder, is_sound: self.is_sound };
         let holdings = Holdings::read(&self.own, offer, &destination, tell);
         self.shared_id_max = holdings.shared_id_max();
@@ -133,7 +133,7 @@ impl SnapshotSink {
         self.reused
     }
 
-    /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `Home::receive`.
+    /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `StoreFolder::receive`.
     pub fn write(&mut self, piece: &[u8]) -> Result<(), DiskError> {
         let outcome = self.take_piece(piece);
         if outcome.is_err() {

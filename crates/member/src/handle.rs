@@ -1,6 +1,6 @@
 //! The interface through which all services of the client port reach the replicated store.
 //!
-//! A [`Backend`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It registers
+//! A [`MemberHandle`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It registers
 //! each caller in the tables of `waiting`, posts the request to the node's mailbox, and waits for the result. Commands
 //! and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of gRPC or
 //! HTTP.
@@ -15,7 +15,7 @@ use crate::waiting::Waiting;
 use parking_lot::Mutex;
 use quorate_go_compat::duration_text;
 use quorate_net::client_threads::PerThread;
-use quorate_net::shares::{NO_CONNECTION, Need};
+use quorate_net::shares::{NO_CONNECTION, Priority};
 use quorate_node::api::{Input, NodeStatus, Refusal};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::AlarmRequest;
@@ -69,10 +69,12 @@ pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
 }
 
 /// Returns the priority of a command under load. Writes of keys are ordinary, and all other commands are vital.
-fn need(operation: &Operation) -> Need {
+fn priority(operation: &Operation) -> Priority {
     match operation {
-        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => Need::Ordinary,
-        _ => Need::Vital,
+        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
+            Priority::Ordinary
+        }
+        _ => Priority::Vital,
     }
 }
 
@@ -110,14 +112,14 @@ pub struct Limits {
 
 /// A handle to the running member. All client connections share it, and clones are cheap.
 #[derive(Clone)]
-pub struct Backend {
+pub struct MemberHandle {
     inner: Arc<Inner>,
 }
 
 struct Inner {
-    parts: BackendParts,
+    parts: HandleParts,
     gathered: PerThread<Gathered>,
-    /// When the last probe of [`Backend::write_barrier`] succeeded. The lock is held while a probe runs.
+    /// When the last probe of [`MemberHandle::write_barrier`] succeeded. The lock is held while a probe runs.
     write_probed: tokio::sync::Mutex<Option<Instant>>,
     call_ms: u64,
 }
@@ -152,7 +154,7 @@ pub enum Urgency {
 /// A command whose caller waits for the outcome. If this guard is dropped before the outcome arrives, the caller has
 /// disconnected or timed out, and the command is abandoned.
 struct Awaited<'a> {
-    backend: &'a BackendParts,
+    handle: &'a HandleParts,
     id: u64,
     answer: oneshot::Receiver<Result<Reply, CallError>>,
     is_answered: bool,
@@ -163,15 +165,15 @@ struct Awaited<'a> {
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.backend.waiting.forget_command(self.id);
-            self.backend.mailbox.give_up(self.id);
-            self.backend.metrics.counts.proposals_failed.increment();
+            self.handle.waiting.forget_command(self.id);
+            self.handle.mailbox.give_up(self.id);
+            self.handle.metrics.counts.proposals_failed.increment();
         }
     }
 }
 
-/// The components from which a [`Backend`] is built.
-pub struct BackendParts {
+/// The components from which a [`MemberHandle`] is built.
+pub struct HandleParts {
     pub reader: StoreReader,
     pub identity: Identity,
     pub limits: Limits,
@@ -188,8 +190,8 @@ pub struct BackendParts {
     pub client_threads: usize,
 }
 
-impl Backend {
-    pub fn new(parts: BackendParts) -> Self {
+impl MemberHandle {
+    pub fn new(parts: HandleParts) -> Self {
         let gathered = PerThread::new(parts.client_threads);
         let call_ms = call_ms(parts.election_timeout_ms);
         Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
@@ -360,8 +362,9 @@ impl Backend {
             command.allowance = None;
         }
 
-        let need = need(operation);
-        let (id, answer) = parts.waiting.enter_command(connection, need, command.encoded_len(), self.deadline_ms())?;
+        let priority = priority(operation);
+        let (id, answer) =
+            parts.waiting.enter_command(connection, priority, command.encoded_len(), self.deadline_ms())?;
         command.id = id;
         if let Some(noted) = noted {
             noted.store(id, Ordering::Relaxed);
@@ -378,7 +381,7 @@ impl Backend {
         if is_first {
             gathered.wake.notify_one();
         }
-        Ok(Awaited { backend: parts, id, answer, is_answered: false, followed })
+        Ok(Awaited { handle: parts, id, answer, is_answered: false, followed })
     }
 
     /// Returns how long the command `id` spent in each stage. `started` is the start of its call.
@@ -495,7 +498,7 @@ impl Backend {
     pub async fn wait_compacted(&self, revision: i64) -> Result<(), CallError> {
         let deadline_ms = self.deadline_ms();
         let mut pause = COMPACTION_POLL_MIN;
-        while self.reader().compacted_revision() < revision {
+        while self.reader().pruned_revision() < revision {
             // A large compaction may take longer than the call timeout. So the deadline applies only to a damaged
             // store, which may never finish.
             let is_damaged = self.reader().is_quarantined() || self.reader().corrupt_reason().is_some();

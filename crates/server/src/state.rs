@@ -5,7 +5,7 @@
 
 use crate::config::Features;
 use crate::request::Gate;
-use quorate_member::Backend;
+use quorate_member::MemberHandle;
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
@@ -15,11 +15,11 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 
 /// The state that all client connections share.
-pub(crate) struct ClientSurface {
+pub(crate) struct ServerState {
     /// The gate through which every request reaches the member.
     pub(crate) gate: Arc<Gate>,
     /// Direct access to the member, for the health and metrics pages.
-    pub(crate) backend: Backend,
+    pub(crate) handle: MemberHandle,
     pub(crate) metrics: Arc<Metrics>,
     /// The feature gates, which the metrics show.
     pub(crate) features: Features,

@@ -10,10 +10,10 @@ use thiserror::Error;
 /// The length of an object that is read without a listing, at most.
 pub const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a call to the depot failed, in words for users. The next attempt may succeed.
+/// Why a call to the object storage failed, in words for users. The next attempt may succeed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
-pub struct DepotError(pub String);
+pub struct StorageError(pub String);
 
 /// An object that is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,31 +36,31 @@ pub struct Part {
 }
 
 /// The objects below one URL. Every call waits until it is done, or gives up in bounded time.
-pub trait Depot: Send + Sync {
+pub trait ObjectStorage: Send + Sync {
     /// Writes a whole object.
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), DepotError>;
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError>;
 
     /// Begins an object that is too large for memory. It appears with [`Upload::finish`], and never if it is dropped before.
-    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, DepotError>;
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError>;
 
     /// Reads a whole object of at most [`SMALL_BYTES_MAX`]; `None`: it is not there.
-    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError>;
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError>;
 
     /// The objects below a folder (empty: all), in the order of their names. Files that a killed writer left are among them.
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError>;
+    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError>;
 
     /// Reads parts, in order. The following ones may be fetched while one is used.
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a>;
+    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a>;
 
     /// Removes objects. Those that are gone already are no error.
-    fn remove(&self, names: &[String]) -> Result<(), DepotError>;
+    fn remove(&self, names: &[String]) -> Result<(), StorageError>;
 }
 
 /// An object that is being written.
 pub trait Upload {
     /// Appends bytes.
-    fn write(&mut self, bytes: Bytes) -> Result<(), DepotError>;
+    fn write(&mut self, bytes: Bytes) -> Result<(), StorageError>;
 
     /// Lets it appear.
-    fn finish(self: Box<Self>) -> Result<(), DepotError>;
+    fn finish(self: Box<Self>) -> Result<(), StorageError>;
 }

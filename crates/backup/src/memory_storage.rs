@@ -1,6 +1,6 @@
-//! A depot in memory that fails as real ones do.
+//! An object storage in memory that fails as real ones do.
 
-use crate::depot::{Depot, DepotError, Listed, Part, Upload};
+use crate::storage::{Listed, ObjectStorage, Part, StorageError, Upload};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,7 +19,7 @@ pub enum Fault {
 
 /// Objects in memory. Clones share them.
 #[derive(Clone, Default)]
-pub struct MemoryDepot(Arc<Mutex<State>>);
+pub struct MemoryStorage(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -28,7 +28,7 @@ struct State {
     unreadable: Option<String>,
 }
 
-impl MemoryDepot {
+impl MemoryStorage {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("nobody panics with it")
     }
@@ -57,29 +57,29 @@ impl MemoryDepot {
         self.state().objects.get(name).cloned()
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<String, Bytes>)) -> Result<(), DepotError> {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<String, Bytes>)) -> Result<(), StorageError> {
         let mut state = self.state();
         if state.fault != Fault::Refused {
             change(&mut state.objects);
         }
-        if state.fault == Fault::None { Ok(()) } else { Err(DepotError("the depot fails".to_owned())) }
+        if state.fault == Fault::None { Ok(()) } else { Err(StorageError("the object storage fails".to_owned())) }
     }
 }
 
-impl Depot for MemoryDepot {
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), DepotError> {
+impl ObjectStorage for MemoryStorage {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         self.change(|objects| drop(objects.insert(name.to_owned(), bytes)))
     }
 
-    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, DepotError> {
-        Ok(Box::new(MemoryUpload { depot: self, name: name.to_owned(), bytes: Vec::new() }))
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
+        Ok(Box::new(MemoryUpload { storage: self, name: name.to_owned(), bytes: Vec::new() }))
     }
 
-    fn get(&self, name: &str) -> Result<Option<Bytes>, DepotError> {
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         Ok(self.contents(name))
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, DepotError> {
+    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
         let state = self.state();
         let listed = state.objects.iter().filter(|(name, _)| name.starts_with(folder));
         Ok(listed
@@ -91,34 +91,36 @@ impl Depot for MemoryDepot {
             .collect())
     }
 
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, DepotError>> + 'a> {
+    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         Box::new(parts.into_iter().map(|Part { name, range }| {
             let is_readable = self.state().unreadable.as_ref() != Some(&name);
-            let object =
-                self.contents(&name).filter(|_| is_readable).ok_or_else(|| DepotError(format!("{name}: not found")))?;
+            let object = self
+                .contents(&name)
+                .filter(|_| is_readable)
+                .ok_or_else(|| StorageError(format!("{name}: not found")))?;
             let end = (range.end as usize).min(object.len());
             Ok(object.slice((range.start as usize).min(end)..end))
         }))
     }
 
-    fn remove(&self, names: &[String]) -> Result<(), DepotError> {
+    fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         self.change(|objects| names.iter().for_each(|name| drop(objects.remove(name))))
     }
 }
 
 struct MemoryUpload<'a> {
-    depot: &'a MemoryDepot,
+    storage: &'a MemoryStorage,
     name: String,
     bytes: Vec<u8>,
 }
 
 impl Upload for MemoryUpload<'_> {
-    fn write(&mut self, bytes: Bytes) -> Result<(), DepotError> {
+    fn write(&mut self, bytes: Bytes) -> Result<(), StorageError> {
         self.bytes.extend_from_slice(&bytes);
         Ok(())
     }
 
-    fn finish(self: Box<Self>) -> Result<(), DepotError> {
-        self.depot.put(&self.name, self.bytes.into())
+    fn finish(self: Box<Self>) -> Result<(), StorageError> {
+        self.storage.put(&self.name, self.bytes.into())
     }
 }
