@@ -77,6 +77,8 @@ pub struct StatusBoard {
 /// Status fields that are read or written so often that they are kept in atomics.
 struct Figures {
     is_newest: AtomicBool,
+    is_learner: AtomicBool,
+    term: AtomicU64,
     commit: AtomicU64,
     last_index: AtomicU64,
 }
@@ -85,6 +87,8 @@ impl StatusBoard {
     pub fn new(status: NodeStatus) -> Self {
         let figures = Figures {
             is_newest: AtomicBool::new(status.is_newest),
+            is_learner: AtomicBool::new(status.is_learner),
+            term: AtomicU64::new(status.term),
             commit: AtomicU64::new(status.commit),
             last_index: AtomicU64::new(status.last_index),
         };
@@ -93,6 +97,8 @@ impl StatusBoard {
 
     /// Publishes a new view of the cluster and wakes the subscribers.
     pub fn publish(&self, status: NodeStatus) {
+        self.figures.is_learner.store(status.is_learner, Ordering::Release);
+        self.figures.term.store(status.term, Ordering::Release);
         self.figures.is_newest.store(status.is_newest, Ordering::Release);
         self.publish_log(&status);
         self.view.send_replace(status);
@@ -115,6 +121,14 @@ impl StatusBoard {
     /// Returns whether the local store is known to be up to date, so that a linearizable read needs no read index.
     pub fn is_newest(&self) -> bool {
         self.figures.is_newest.load(Ordering::Acquire)
+    }
+
+    pub fn is_learner(&self) -> bool {
+        self.figures.is_learner.load(Ordering::Acquire)
+    }
+
+    pub fn term(&self) -> u64 {
+        self.figures.term.load(Ordering::Acquire)
     }
 
     pub fn subscribe(&self) -> watch::Receiver<NodeStatus> {

@@ -281,6 +281,16 @@ impl MemberHandle {
         self.inner.parts.status.read()
     }
 
+    /// Returns the Raft term. Every reply carries it, so this method takes no lock, unlike [`Self::status`].
+    pub fn term(&self) -> u64 {
+        self.inner.parts.status.term()
+    }
+
+    /// Returns whether this member is a learner. Every call checks that, so this method takes no lock.
+    pub fn is_learner(&self) -> bool {
+        self.inner.parts.status.is_learner()
+    }
+
     /// Returns whether this member is the leader, according to the node's latest status.
     pub fn is_leader(&self) -> bool {
         self.status().leader == self.identity().member_id

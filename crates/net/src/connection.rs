@@ -168,7 +168,7 @@ pub async fn serve_client<A, F>(
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
-    A: Fn(Request<Incoming>, watch::Receiver<bool>) -> F + Send + 'static,
+    A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let terms = Terms {
@@ -188,8 +188,8 @@ fn window_bytes(others: usize) -> u32 {
     (WINDOWS_BYTES / connections).clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
-/// Serves a connection that shares the bounds of `loads` with other connections. `answer` is called with each request
-/// and with a flag that turns true when the server stops. Endless replies, such as watches, must end at that point.
+/// Serves a connection that shares the bounds of `loads` with other connections. `answer` is called with each request.
+/// When `shutdown` turns true, the connection waits for its replies, so endless ones, such as watches, must end then.
 pub async fn serve<A, F>(
     settings: ConnectionSettings,
     loads: Arc<Loads>,
@@ -198,7 +198,7 @@ pub async fn serve<A, F>(
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
-    A: Fn(Request<Incoming>, watch::Receiver<bool>) -> F + Send + 'static,
+    A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let terms = Terms {
@@ -231,7 +231,7 @@ async fn serve_with<A, F>(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
-    A: Fn(Request<Incoming>, watch::Receiver<bool>) -> F + Send + 'static,
+    A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let begin = tokio::time::timeout(Duration::from_secs(FIRST_BYTES_SECONDS_MAX), first_bytes(&mut stream));
@@ -267,7 +267,7 @@ async fn serve_http2<A, F>(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
-    A: Fn(Request<Incoming>, watch::Receiver<bool>) -> F + Send + 'static,
+    A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let Terms { settings, window_bytes, load, .. } = terms;
@@ -285,12 +285,11 @@ where
         .auto_date_header(false);
 
     let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min));
-    let stopping = shutdown.clone();
     let answering = load.connection().clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
         let ((call, head), answered) = match reserve_call(&answering, &request) {
-            Some(permits) => (permits, Either::Left(answer(request, stopping.clone()))),
+            Some(permits) => (permits, Either::Left(answer(request))),
             None => ((answering.uncounted(), None), Either::Right(ready(busy::too_many(&request)))),
         };
         answered.map(move |response| {

@@ -3,8 +3,11 @@
 macro_rules! codes {
     ($($code:ident = $number:literal,)*) => {
         /// The codes of gRPC, with their numbers on the wire.
+        ///
+        /// A code is a whole word, so that a status has no padding. The compiler moves the padding of a `Result` with overlapping
+        /// stores, and each such move stalls the processor.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[repr(u8)]
+        #[repr(u64)]
         pub enum Code { $($code = $number,)* }
 
         impl Code {

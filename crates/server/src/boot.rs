@@ -167,7 +167,7 @@ impl Server {
         });
         let (tracer, exporting) = tracing.unzip();
 
-        let settings = settings::of_requests(&config, threads.count());
+        let settings = settings::of_requests(&config, threads.count(), stopped.clone());
         let gate =
             Gate::new(handle.clone(), peers.clone(), backup.clone(), authenticator, metrics.clone(), tracer, settings);
         let server = Arc::new(ServerState {

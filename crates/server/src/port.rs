@@ -4,7 +4,7 @@
 
 use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
 use crate::http as plain_http;
-use crate::request::{ClientProtocol, Origin, Stopping};
+use crate::request::{ClientProtocol, Origin};
 use crate::state::ServerState;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -43,11 +43,10 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
 
     // The connection gets two handlers: one for whole requests that bypass hyper, and one for all other requests.
-    let (server, client, stopping) = (shared.clone(), info.clone(), shutdown.clone());
-    let whole =
-        move |request: Request<Bytes>| answer_plain(&server, &client, request.map(Sent::Whole), stopping.clone());
+    let (server, client) = (shared.clone(), info.clone());
+    let whole = move |request: Request<Bytes>| answer_plain(&server, &client, request.map(Sent::Whole));
     let client = info.clone();
-    let answer = move |request, stopping| answer(&shared, &client, request, stopping);
+    let answer = move |request| answer(&shared, &client, request);
     let answers = (answer, Some(Box::new(whole) as connection::Answerer));
 
     if let Err(error) = connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
@@ -72,9 +71,8 @@ fn answer(
     server: &Arc<ServerState>,
     info: &ConnectionInfo,
     request: Request<Incoming>,
-    stopping: Stopping,
 ) -> impl Future<Output = Response<ReplyBody>> + Send + use<> {
-    let begun = begin(server, info, request, stopping);
+    let begun = begin(server, info, request);
     async move {
         match begun {
             Begun::Done(response) => response,
@@ -88,17 +86,17 @@ fn answer(
 }
 
 /// Routes a request to the gRPC services or to plain HTTP, and starts it.
-fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>, stopping: Stopping) -> Begun {
+fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Incoming>) -> Begun {
     let speaks_grpc = request.version() == http::Version::HTTP_2 && is_grpc(content_type(&request));
     if info.traffic == Traffic::Http || !speaks_grpc || request.method() != http::Method::POST {
-        return Begun::Plain(answer_plain(server, info, Sent::arriving(request), stopping));
+        return Begun::Plain(answer_plain(server, info, Sent::arriving(request)));
     }
 
     let path = full_path(&request);
     match Method::find(path) {
         Some(method) => {
             let (parts, body) = request.into_parts();
-            match open(&server.gate, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body, stopping) {
+            match open(&server.gate, Origin::new(ClientProtocol::Grpc, info), method, &parts.headers, body) {
                 Opened::Done(outcome) => Begun::Done(response(outcome)),
                 Opened::Call(call) => Begun::Call(call),
             }
@@ -108,15 +106,10 @@ fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
 }
 
 /// Answers a request that is not a gRPC call.
-fn answer_plain(
-    server: &Arc<ServerState>,
-    info: &ConnectionInfo,
-    request: Request<Sent>,
-    stopping: Stopping,
-) -> Answering {
+fn answer_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
     match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
-        None => plain_http::answer(server, info, request, stopping),
+        None => plain_http::answer(server, info, request),
     }
 }
 
@@ -165,11 +158,11 @@ mod tests {
     /// The future of each call is moved into a new task, so every call pays for the size of the future's largest state.
     #[test]
     fn a_calls_future_stays_small() {
-        fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
+        fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
             size_of::<F>()
         }
-        let whole = bytes(|server: &'static Arc<ServerState>, info: &'static ConnectionInfo, request, stopping| {
-            answer(server, info, request, stopping)
+        let whole = bytes(|server: &'static Arc<ServerState>, info: &'static ConnectionInfo, request| {
+            answer(server, info, request)
         });
         assert!(whole <= 1_024, "{whole} bytes");
     }

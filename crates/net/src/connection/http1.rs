@@ -45,18 +45,18 @@ pub(super) async fn serve<S, A, F>(
 ) -> Result<(), ServeError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    A: Fn(Request<Incoming>, watch::Receiver<bool>) -> F + Send + 'static,
+    A: Fn(Request<Incoming>) -> F + Send + 'static,
     F: Future<Output = Response<ReplyBody>> + Send + 'static,
 {
     let exchange = Arc::<Exchange>::default();
-    let (own, counted, stopping) = (exchange.clone(), connection.clone(), shutdown.clone());
+    let (own, counted) = (exchange.clone(), connection.clone());
     let mut service = service_fn(move |request: Request<Incoming>| {
         let may_last = may_last(&request);
         let ends = |value: &HeaderValue| !value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
         let closes = may_last && request.headers().get(CONNECTION).is_some_and(ends);
         // Whoever hung up must not get what it waited for.
         own.is_awaited.store(!waits_for_others(request.uri().path()), Ordering::Relaxed);
-        let (answered, own, call) = (answer(request, stopping.clone()), own.clone(), counted.uncounted());
+        let (answered, own, call) = (answer(request), own.clone(), counted.uncounted());
         async move {
             let response = answered.await;
             own.is_awaited.store(false, Ordering::Relaxed);

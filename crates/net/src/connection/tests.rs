@@ -104,7 +104,8 @@ fn start_within(bytes: usize) -> (DuplexStream, Server) {
     let (stop, stopping) = watch::channel(false);
     let echo = Echo::default();
     let chunks = echo.chunks.clone();
-    let answer = move |request, stopping| echo.clone().answer(request, stopping);
+    let stopped = stopping.clone();
+    let answer = move |request| echo.clone().answer(request, stopped.clone());
     (
         client,
         Server {

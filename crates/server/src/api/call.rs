@@ -2,7 +2,7 @@
 
 use super::dispatch::{self, decode_and_authorize};
 use super::{kv, lease, watch};
-use crate::request::{Gate, Origin, Record, Reply, Request, Stopping};
+use crate::request::{Gate, Origin, Record, Reply, Request};
 use bytes::Bytes;
 use http::header::{HeaderMap, HeaderName};
 use http_body::Body;
@@ -31,20 +31,13 @@ pub(crate) enum Opened<B> {
 
 /// Starts a call: checks its headers, and checks that this member serves the method. `body` carries the client's
 /// messages in gRPC frames.
-pub(crate) fn open<B>(
-    gate: &Arc<Gate>,
-    origin: Origin,
-    method: Method,
-    metadata: &HeaderMap,
-    body: B,
-    stopping: Stopping,
-) -> Opened<B>
+pub(crate) fn open<B>(gate: &Arc<Gate>, origin: Origin, method: Method, metadata: &HeaderMap, body: B) -> Opened<B>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
     let head = read_head(gate, method, metadata);
     let require_leader = head.as_ref().is_ok_and(|head| head.require_leader);
-    let record = Record::start(Request::new(gate, origin, metadata, require_leader, stopping), method, metadata);
+    let record = Record::start(Request::new(gate, origin, metadata, require_leader), method, metadata);
     let request = record.request();
     let head = match head.and_then(|head| request.check_member(method).map(|()| head)) {
         Ok(head) => head,
@@ -78,12 +71,11 @@ pub(crate) async fn call<B>(
     method: Method,
     metadata: &HeaderMap,
     body: B,
-    stopping: Stopping,
 ) -> Result<Reply, Status>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
-    match open(gate, origin, method, metadata, body, stopping) {
+    match open(gate, origin, method, metadata, body) {
         Opened::Done(outcome) => outcome,
         Opened::Call(mut call) => {
             let outcome = call.outcome().await;

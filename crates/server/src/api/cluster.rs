@@ -5,7 +5,7 @@
 
 use crate::api::call;
 use crate::api::kv::unexpected;
-use crate::request::{Authorized, ClientProtocol, Gate, Origin, Stopping};
+use crate::request::{Authorized, ClientProtocol, Gate, Origin};
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http_body_util::Full;
@@ -163,15 +163,15 @@ pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequ
 }
 
 /// The same for the peer port.
-pub(crate) fn promotion(gate: Arc<Gate>, connection: Opened, stopping: Stopping) -> Promotion {
+pub(crate) fn promotion(gate: Arc<Gate>, connection: Opened) -> Promotion {
     let origin = Origin { protocol: ClientProtocol::Peer, connection, common_name: None };
     Arc::new(move |id, headers| {
-        let (gate, origin, stopping) = (gate.clone(), origin.clone(), stopping.clone());
+        let (gate, origin) = (gate.clone(), origin.clone());
         Box::pin(async move {
             let token = headers.get(AUTHORIZATION).map(|token| (AUTHORIZATION, token.clone()));
             let body = Full::new(framed(&MemberPromoteRequest { id }));
             let (method, metadata) = (Method::MemberPromote, token.into_iter().collect());
-            call(&gate, origin, method, &metadata, body, stopping).await.map(drop)
+            call(&gate, origin, method, &metadata, body).await.map(drop)
         })
     })
 }

@@ -65,7 +65,7 @@ async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
         let (shared, loads) = (shared.clone(), loads.clone());
         async move {
             let (stopped, has_certificate) = (shared.stopped.clone(), accepted.stream.has_certificate());
-            let answer = move |request, _| answer(shared.clone(), port, has_certificate, request);
+            let answer = move |request| answer(shared.clone(), port, has_certificate, request);
             // A broken connection is its client's own matter.
             let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
         }

@@ -139,7 +139,7 @@ impl Listeners {
         stopped: &watch::Receiver<bool>,
     ) -> Clients {
         let services = peer::Services {
-            promotion: promotion(server.gate.clone(), server.loads.unattributed(), stopped.clone()),
+            promotion: promotion(server.gate.clone(), server.loads.unattributed()),
             admission: auto::admission(config, member.handle().clone(), member.peers().clone()),
         };
         for listener in self.peers {

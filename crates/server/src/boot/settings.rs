@@ -39,12 +39,13 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
     }
 }
 
-pub(super) fn of_requests(config: &Config, client_threads: usize) -> request::Settings {
+pub(super) fn of_requests(config: &Config, client_threads: usize, stopping: request::Stopping) -> request::Settings {
     request::Settings {
         election_timeout: Duration::from_millis(config.election_timeout_ms),
         strict_reconfig: config.strict_reconfig_check,
         learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
         client_threads,
+        stopping,
     }
 }
 

@@ -3,7 +3,7 @@
 use super::requests::{Messages, Taken, Values};
 use super::{decode, metadata};
 use crate::api::call;
-use crate::request::{Gate, Origin, Reply, Stopping};
+use crate::request::{Gate, Origin, Reply};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
@@ -42,13 +42,7 @@ const METADATA_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata
 const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// Answers a request whose path, as decoded, lies under [`routes::ROOT`].
-pub(crate) async fn answer<B>(
-    gate: &Arc<Gate>,
-    origin: Origin,
-    path: &str,
-    request: Request<B>,
-    stopping: Stopping,
-) -> Response<ReplyBody>
+pub(crate) async fn answer<B>(gate: &Arc<Gate>, origin: Origin, path: &str, request: Request<B>) -> Response<ReplyBody>
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
@@ -63,7 +57,7 @@ where
         let (input, output) = descriptor::method(method.path()).expect("every route's method has its messages");
         let timeout = CallHead::read(&metadata)?.timeout;
         let values = Values::new(body, JSON_FACTOR * gate.message_bytes_max(), origin.connection.clone());
-        let exchange = Exchange { gate, origin, method, metadata, output, stopping, started, timeout };
+        let exchange = Exchange { gate, origin, method, metadata, output, started, timeout };
         match method.kind() {
             Kind::Unary => {
                 let message = exchange.read(values, input).await?;
@@ -95,7 +89,6 @@ struct Exchange<'a> {
     method: Method,
     metadata: HeaderMap,
     output: &'static MessageDescriptor,
-    stopping: Stopping,
     started: Instant,
     timeout: Option<Duration>,
 }
@@ -136,7 +129,7 @@ impl Exchange<'_> {
 
     async fn unary(self, body: Full<Bytes>) -> Result<Response<ReplyBody>, Status> {
         self.check_deadline()?;
-        let outcome = call(self.gate, self.origin, self.method, &self.metadata, body, self.stopping).await;
+        let outcome = call(self.gate, self.origin, self.method, &self.metadata, body).await;
         let answered = match outcome? {
             Reply::Message(framed) => {
                 let text = print(self.output, &framed[FRAME_HEAD_BYTES..], Escapes::Required)?;
@@ -159,7 +152,7 @@ impl Exchange<'_> {
         B: Body<Data = Bytes> + Unpin + Send + 'static,
     {
         self.check_deadline()?;
-        let chunks = match call(self.gate, self.origin, self.method, &self.metadata, body, self.stopping).await {
+        let chunks = match call(self.gate, self.origin, self.method, &self.metadata, body).await {
             Ok(Reply::Stream(chunks)) => chunks,
             Ok(Reply::Message(_)) => unreachable!("methods that stream answer with streams"),
             Err(status) => return Ok(failed_stream(&status)),

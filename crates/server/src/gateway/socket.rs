@@ -9,7 +9,7 @@
 mod fuzz;
 
 use super::answer;
-use crate::request::{Gate, Origin, Stopping};
+use crate::request::{Gate, Origin};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -66,13 +66,7 @@ fn lists(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
 }
 
 /// Answers a request that [asks](is_asked_for) for a WebSocket under a path of the gateway.
-pub(crate) fn open<B: Body>(
-    gate: &Arc<Gate>,
-    origin: Origin,
-    path: &str,
-    request: &Request<B>,
-    stopping: Stopping,
-) -> Response<ReplyBody> {
+pub(crate) fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Request<B>) -> Response<ReplyBody> {
     let accept = match accept_key(request) {
         Ok(accept) => accept,
         Err(status) => {
@@ -87,7 +81,7 @@ pub(crate) fn open<B: Body>(
     *asked.headers_mut() = headers_of_call(request.headers());
     let (gate, path) = (gate.clone(), path.to_owned());
     let mut response = Response::new(ReplyBody::Switched(Box::new(move |connection| {
-        Box::pin(converse(gate, origin, path, asked, stopping, connection))
+        Box::pin(converse(gate, origin, path, asked, connection))
     })));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();
@@ -153,14 +147,7 @@ fn settings() -> WebSocketConfig {
 }
 
 /// Makes the call, until it is answered in full or the client has gone.
-async fn converse(
-    gate: Arc<Gate>,
-    origin: Origin,
-    path: String,
-    asked: Request<()>,
-    stopping: Stopping,
-    connection: Box<dyn Duplex>,
-) {
+async fn converse(gate: Arc<Gate>, origin: Origin, path: String, asked: Request<()>, connection: Box<dyn Duplex>) {
     let (mut answers, mut messages) = Socket::from_raw_socket(connection, Role::Server, Some(settings())).await.split();
     let (said, mut pieces) = mpsc::channel(1);
     // What the client says, as a body.
@@ -170,7 +157,7 @@ async fn converse(
     let is_too_long = tokio::select! {
         is_too_long = hear(&mut messages, said, asks_once) => is_too_long,
         () = async {
-            let response = answer(&gate, origin.clone(), &path, asked.map(|()| body), stopping).await;
+            let response = answer(&gate, origin.clone(), &path, asked.map(|()| body)).await;
             // Whoever has gone needs no answer.
             let _ = say(&mut answers, response.into_body(), &origin.connection).await;
         } => false,

@@ -6,7 +6,7 @@
 
 use super::method_not_allowed;
 use super::path::redirect;
-use crate::request::{Freshness, Origin, Request, Stopping};
+use crate::request::{Freshness, Origin, Request};
 use crate::state::ServerState;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -106,12 +106,11 @@ pub(super) fn history<'a, B>(
     origin: Origin,
     asked: &http::Request<B>,
     path: &str,
-    stopping: Stopping,
 ) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
     if path != HISTORY_PATH || !server.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
         return None;
     }
-    let request = Request::new(&server.gate, origin, asked.headers(), false, stopping);
+    let request = Request::new(&server.gate, origin, asked.headers(), false);
     Some(async move {
         match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
             Ok(_) => content(JSON, server.metrics.history.text()),

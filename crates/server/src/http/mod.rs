@@ -9,7 +9,7 @@ pub(crate) mod profiles;
 pub(crate) mod watching;
 
 use crate::gateway::{self, socket};
-use crate::request::{ClientProtocol, Origin, Stopping};
+use crate::request::{ClientProtocol, Origin};
 use crate::state::ServerState;
 use crate::{metrics_page, v2};
 use flate2::Compression;
@@ -33,12 +33,7 @@ const METRICS_TEXT: HeaderValue =
 const PAGE_FACTOR: u64 = 32;
 
 /// Answers a request that is not gRPC.
-pub(crate) fn answer(
-    server: &Arc<ServerState>,
-    info: &ConnectionInfo,
-    request: Request<Sent>,
-    stopping: Stopping,
-) -> Answering {
+pub(crate) fn answer(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
     if let Some(refusal) = form::refuse(&request).or_else(|| refuse(server, info, &request)) {
         return Box::pin(ready(refusal));
     }
@@ -55,10 +50,10 @@ pub(crate) fn answer(
     let server = server.clone();
     if server.http.v2 && v2::is_v2(request.uri().path()) {
         let origin = Origin::new(ClientProtocol::V2, info);
-        return Box::pin(async move { opened(v2::answer(&server.gate, origin, request, stopping).await) });
+        return Box::pin(async move { opened(v2::answer(&server.gate, origin, request).await) });
     }
     let origin = Origin::new(ClientProtocol::Page, info);
-    Box::pin(async move { opened(route(&server, origin, request, stopping).await) })
+    Box::pin(async move { opened(route(&server, origin, request).await) })
 }
 
 /// Why a request is not answered at all, if it is not.
@@ -80,12 +75,7 @@ fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) 
     })
 }
 
-async fn route(
-    server: &Arc<ServerState>,
-    origin: Origin,
-    request: Request<Sent>,
-    stopping: Stopping,
-) -> Response<ReplyBody> {
+async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>) -> Response<ReplyBody> {
     let uri = request.uri().clone();
     let path = asked_path(uri.path());
     let query = uri.query().unwrap_or("");
@@ -109,22 +99,15 @@ async fn route(
                 Origin { protocol: ClientProtocol::WebSocket, ..origin },
                 &path,
                 &request,
-                stopping,
             );
         }
-        return gateway::answer(
-            &server.gate,
-            Origin { protocol: ClientProtocol::Json, ..origin },
-            &path,
-            request,
-            stopping,
-        )
-        .await;
+        return gateway::answer(&server.gate, Origin { protocol: ClientProtocol::Json, ..origin }, &path, request)
+            .await;
     }
 
     // The metrics take a millisecond, and anybody may ask for them.
     turns::next(origin.connection.number()).await;
-    let response = match dashboard::history(server, origin, &request, &path, stopping) {
+    let response = match dashboard::history(server, origin, &request, &path) {
         Some(history) => history.await,
         None => page(server, request.method(), request.headers(), &path, query).await,
     };

@@ -27,7 +27,7 @@ pub(crate) async fn serve(listener: Listener, server: Arc<ServerState>, stopped:
     let serve = move |accepted: Accepted| {
         let (server, loads, stopped) = (server.clone(), loads.clone(), stopped.clone());
         async move {
-            let answer = move |request, _| answer(server.clone(), request);
+            let answer = move |request| answer(server.clone(), request);
             // A broken connection is its client's own matter.
             let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
         }

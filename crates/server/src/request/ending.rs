@@ -53,7 +53,7 @@ impl Ending {
     pub(crate) fn new(request: &Request) -> Self {
         Self {
             gate: request.gate.clone(),
-            stopped: Box::pin(stopped(request.stopping.clone())),
+            stopped: Box::pin(stopped(request.stopping())),
             leader_checks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
             checks_without_leader: 0,
         }

@@ -74,6 +74,8 @@ pub(crate) struct Settings {
     pub(crate) learners_max: u32,
     /// Number of threads that serve clients.
     pub(crate) client_threads: usize,
+    /// The signal that ends watches and other calls that wait without a timeout.
+    pub(crate) stopping: Stopping,
 }
 
 /// Guards the access to the member, and holds the limits that all requests share.
@@ -148,7 +150,7 @@ impl Gate {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             revision,
-            raft_term: self.handle.status().term,
+            raft_term: self.handle.term(),
         }
     }
 
@@ -160,7 +162,7 @@ impl Gate {
 
     /// Returns whether this member is a learner.
     pub(crate) fn is_learner(&self) -> bool {
-        self.handle.status().is_learner
+        self.handle.is_learner()
     }
 
     /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
@@ -176,7 +178,6 @@ pub(crate) struct Request {
     credentials: Option<Box<Credentials>>,
     /// Whether the request must fail if this member knows no leader.
     require_leader: bool,
-    stopping: Stopping,
     /// Id of the last command that the request proposed, or 0 if it proposed none.
     command: AtomicU64,
     /// Whether the request is a transaction without puts and deletions.
@@ -186,13 +187,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
-    pub(crate) fn new(
-        gate: &Arc<Gate>,
-        origin: Origin,
-        metadata: &HeaderMap,
-        require_leader: bool,
-        stopping: Stopping,
-    ) -> Arc<Self> {
+    pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
         let credentials = match origin.protocol {
             ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
             // The client's certificate is ignored, as in etcd, whose gateway calls with a certificate of its own.
@@ -207,7 +202,6 @@ impl Request {
             origin,
             credentials,
             require_leader,
-            stopping,
             command: AtomicU64::new(0),
             reads_only: AtomicBool::new(false),
             decoded: Mutex::new(None),
@@ -227,7 +221,7 @@ impl Request {
     }
 
     pub(crate) fn stopping(&self) -> Stopping {
-        self.stopping.clone()
+        self.gate.settings.stopping.clone()
     }
 
     /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
@@ -244,11 +238,10 @@ impl Request {
     /// Checks that this member can serve the method in its current state: without a leader, as a learner, or in
     /// quarantine.
     pub(crate) fn check_member(&self, method: Method) -> Result<(), Status> {
-        let status = self.gate.handle.status();
-        if self.require_leader && status.leader == 0 {
+        if self.require_leader && self.gate.handle.status().leader == 0 {
             return Err(NO_LEADER);
         }
-        if status.is_learner && !method.has(Property::Learner) {
+        if self.gate.is_learner() && !method.has(Property::Learner) {
             return Err(NOT_FOR_LEARNERS);
         }
         if self.gate.is_quarantined() && !method.has(Property::NoData) {

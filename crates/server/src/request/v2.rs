@@ -4,7 +4,7 @@
 //! role root have access. A user or role that cannot be looked up grants no permission.
 
 use super::authorized::{Principal, V2_USER_PREFIX};
-use super::{Authorized, Gate, Origin, Request, Stopping};
+use super::{Authorized, Gate, Origin, Request};
 use crate::auth::{Identity, Standing};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
 use crate::v2_accounts::{Lookup, now_ns};
@@ -46,7 +46,7 @@ fn basic(header: &[u8]) -> Option<(String, String)> {
 }
 
 impl V2Request {
-    pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts, stopping: Stopping) -> Self {
+    pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, head: &Parts) -> Self {
         let authorization = match head.headers.get(AUTHORIZATION).filter(|value| !value.is_empty()) {
             None => AuthHeader::Missing,
             Some(value) => match basic(value.as_bytes()) {
@@ -55,7 +55,7 @@ impl V2Request {
             },
         };
         let writes = !matches!(head.method, Method::GET | Method::HEAD);
-        Self { request: Request::new(gate, origin, &head.headers, false, stopping), authorization, writes }
+        Self { request: Request::new(gate, origin, &head.headers, false), authorization, writes }
     }
 
     pub(crate) fn request(&self) -> &Request {

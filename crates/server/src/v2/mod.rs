@@ -15,7 +15,7 @@ mod members;
 mod stats;
 mod watch;
 
-use crate::request::{Authorized, Gate, Origin, Stopping, V2Request};
+use crate::request::{Authorized, Gate, Origin, V2Request};
 use bytes::{Bytes, BytesMut};
 use form::unescape_path;
 use http::header::HeaderName;
@@ -51,11 +51,10 @@ pub(crate) fn answer(
     gate: &Arc<Gate>,
     origin: Origin,
     request: Request<Sent>,
-    stopping: Stopping,
 ) -> impl Future<Output = Response<ReplyBody>> + Send {
     // The future holds the parts only, not the request as well.
     let (head, body) = request.into_parts();
-    let asker = V2Request::new(gate, origin, &head, stopping);
+    let asker = V2Request::new(gate, origin, &head);
     async move {
         if gate.is_quarantined() {
             return refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster");
@@ -190,11 +189,10 @@ mod tests {
     /// Every request's answer is a future in a box of its own: what it holds at its largest is paid by each.
     #[test]
     fn an_answers_future_stays_small() {
-        fn bytes<A, B, C, D, F: Future>(_: impl FnOnce(A, B, C, D) -> F) -> usize {
+        fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
             size_of::<F>()
         }
-        let whole =
-            bytes(|gate: &'static Arc<Gate>, origin, request, stopping| answer(gate, origin, request, stopping));
+        let whole = bytes(|gate: &'static Arc<Gate>, origin, request| answer(gate, origin, request));
         assert!(whole <= 1_280, "{whole} bytes");
     }
 }

@@ -110,7 +110,7 @@ async fn collect(listener: TcpListener, requests: mpsc::UnboundedSender<(String,
     let (_keep, stopped) = watch::channel(false);
     while let Ok((stream, _)) = listener.accept().await {
         let requests = requests.clone();
-        let answer = move |request: Request<Incoming>, _| {
+        let answer = move |request: Request<Incoming>| {
             let requests = requests.clone();
             async move {
                 let path = request.uri().path().to_owned();

@@ -67,7 +67,7 @@ async fn heard(wire: &[u8], answers_whole: bool) -> (Vec<u8>, usize) {
     // What hyper says of nonsense depends on how it is cut, so all of it is there at once.
     let stream = Rewound { first: Bytes::copy_from_slice(wire), stream: server };
     let count = Arc::new(AtomicUsize::new(0));
-    let answer = |request: Request<Incoming>, _| async {
+    let answer = |request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
         match body.collect().await {
             Ok(body) => reflect(Request::from_parts(parts, body.to_bytes())),
@@ -134,7 +134,7 @@ async fn an_idle_connection_ends_with_the_server() {
         client.write_all(REQUESTS[3].repeat(requests).as_bytes()).await.expect("the server listens");
         let stream = Rewound { first: Bytes::new(), stream: server };
         let answerer: Answerer = Box::new(|request| Box::pin(ready(reflect(request))));
-        let answer = |_: Request<Incoming>, _| ready(Response::new(ReplyBody::Empty));
+        let answer = |_: Request<Incoming>| ready(Response::new(ReplyBody::Empty));
         let serving = tokio::spawn(async move {
             http1::serve(stream, answer, Some(answerer), &Loads::new().unattributed(), stopping).await
         });
@@ -159,7 +159,7 @@ async fn a_request_may_come_in_pieces() {
             let (mut client, server) = duplex(1 << 10);
             let stream = Rewound { first: Bytes::new(), stream: server };
             let count = Arc::new(AtomicUsize::new(0));
-            let answer = |request: Request<Incoming>, _| async {
+            let answer = |request: Request<Incoming>| async {
                 let (parts, body) = request.into_parts();
                 reflect(Request::from_parts(parts, body.collect().await.expect("a body").to_bytes()))
             };

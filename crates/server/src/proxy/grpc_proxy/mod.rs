@@ -157,8 +157,8 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
             async move {
                 let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
                 let origin = Origin::new(ClientProtocol::Grpc, &info);
-                let answer =
-                    move |request, stopping| answer(proxy.clone(), origin.clone(), request, stopping, only_pages);
+                let stopped = stopping.clone();
+                let answer = move |request| answer(proxy.clone(), origin.clone(), request, stopped.clone(), only_pages);
                 // A broken connection is its client's own matter.
                 let _ =
                     connection::serve_client(connection, load, &info, accepted.stream, (answer, None), stopping).await;
