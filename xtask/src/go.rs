@@ -69,12 +69,12 @@ pub(crate) fn suite(name: &str) -> Command {
     command
 }
 
-/// Builds the peers and these suites.
-pub(crate) fn build(server: &Path, suites: &[&str]) -> Result<()> {
+/// Builds the peers and these suites, and links the workspace's program beside them.
+pub(crate) fn build(suites: &[&str]) -> Result<()> {
     let bin = test_bin();
     std::fs::create_dir_all(&bin).with_context(|| format!("creating {}", bin.display()))?;
     for name in ["etcd", "etcdctl", "etcdutl", "quorate"] {
-        link(server, &bin.join(name))?;
+        link(&run::target_dir().join("debug/quorate"), &bin.join(name))?;
     }
     println!("building etcd, etcdctl and the test programs with go");
     let go = |arguments: &[&str]| {
@@ -86,7 +86,6 @@ pub(crate) fn build(server: &Path, suites: &[&str]) -> Result<()> {
     go(&["build", "-o", &output("etcdutl-peer"), "go.etcd.io/etcd/etcdutl/v3"])?;
     go(&["build", "-C", "peer/next", "-o", &output("etcd-next"), "go.etcd.io/etcd/server/v3"])?;
     go(&["build", "-C", "peer/next", "-o", &output("bbolt-peer"), "go.etcd.io/bbolt/cmd/bbolt"])?;
-    go(&["vet", "-composites=false", "./..."])?;
     for suite in suites {
         let program = output(&format!("{suite}.test"));
         run::required(

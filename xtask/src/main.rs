@@ -4,16 +4,22 @@
 //! Every command ends with exit code 0 only if everything it ran passed.
 
 mod clients;
+mod crates;
 mod failures;
 mod go;
 mod last_release;
+mod lints;
 mod run;
+mod rust_clients;
 mod slowest;
+mod soak;
 mod steps;
 mod tidy;
 mod tools;
 
 use std::process::ExitCode;
+
+use anyhow::Context;
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
@@ -21,8 +27,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test --quick   the workspace's own tests only
   test PART [PATTERN]
                  the tests of one crate (store) or Go suite (cluster) whose names match; go/backup names the suite
+  soak MINUTES   the simulator, random requests and real faults, for about so long and with new seeds
   ci             test, then ci-lints
-  ci-lints       formatters, linters, licenses of dependencies, and tidy
+  ci-lints       formatters, linters, documentation, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
   test-clients   the published clients and the recipes, against the programs in target/test-bin
   missing        Debian's packages that the tests need and this machine lacks
@@ -36,9 +43,10 @@ fn main() -> ExitCode {
         ["test", "--quick"] => steps::test_quick(),
         ["test", part] => steps::test_part(part, None),
         ["test", part, pattern] => steps::test_part(part, Some(pattern)),
-        ["ci"] => steps::test().and_then(|tests| steps::lints().map(|lints| tests.and(lints))),
-        ["ci-lints"] => steps::lints(),
-        ["tidy"] => steps::tidy(),
+        ["soak", minutes] => minutes.parse().context("soak takes a number of minutes").and_then(soak::soak),
+        ["ci"] => steps::test().and_then(|tests| lints::lints().map(|lints| tests.and(lints))),
+        ["ci-lints"] => lints::lints(),
+        ["tidy"] => lints::tidy(),
         ["test-clients"] => steps::test_clients(),
         ["missing"] => {
             println!("{}", tools::missing_packages().join(" "));

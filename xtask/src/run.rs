@@ -70,6 +70,15 @@ pub(crate) fn cargo() -> Command {
     command
 }
 
+/// Returns the same command with the lowest priority, so that it takes no processor from tests that depend on time.
+pub(crate) fn at_low_priority(command: &Command) -> Command {
+    let mut nice = Command::new("nice");
+    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    nice.current_dir(command.get_current_dir().map_or_else(root, Path::to_owned));
+    nice
+}
+
 /// What a line of a report adds to the total.
 pub(crate) fn counted(line: &str) -> Total {
     if let Some(report) = line.strip_prefix("test result: ") {

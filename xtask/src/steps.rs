@@ -1,21 +1,13 @@
-//! The steps of each command, in order. What a step does is in `run`, `go` and `tidy`.
+//! The steps of each test command, in order. What a step does is in `run`, `crates`, `go` and `clients`.
 
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::run::{Show, Suite, Total, cargo, check, required, root, side_by_side, target_dir, tests};
+use crate::run::{Show, Suite, Total, at_low_priority, check, required, root, side_by_side, target_dir, tests};
+use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tools::LeftOut;
-use crate::{clients, go, last_release, tidy as rules};
-
-/// The workspace that drives the published Rust client, apart from the product's, as a user's program is.
-const RUST_CLIENT: &str = "tests/rust/Cargo.toml";
-
-/// The library for applications, a workspace of its own too, with the recipes' tests.
-const RECIPES: &str = "crates/client/Cargo.toml";
-
-/// The workspace of the coverage-guided targets. It needs a C++ compiler, and is only held to rustfmt.
-const FUZZ: &str = "fuzz/.targets/Cargo.toml";
+use crate::{clients, crates, go, last_release};
 
 /// The programs that the command line's golden cases run against: real etcd, from which they were recorded, and ours.
 const GOLDEN_SERVERS: [&str; 2] = ["etcd-peer", "etcd"];
@@ -25,6 +17,9 @@ const PACKAGES: &str = "packages for users";
 
 /// The tests that need the last release.
 const UPGRADE: &str = "rolling upgrade";
+
+/// How many test programs of crates run at a time. Each also runs its tests on several threads.
+const CRATE_LANES: usize = 2;
 
 /// How many suites run at a time: two cores serve so many without their servers missing elections.
 const LANES: usize = 3;
@@ -40,30 +35,29 @@ const LONG_CLIENTS: [&str; 5] = ["python postgres", "recipes", "python patroni",
 
 /// `cargo xtask test --quick`
 pub(crate) fn test_quick() -> Result<Total> {
-    tests("workspace", cargo().args(["test", "--locked", "--workspace", "--tests", "--no-fail-fast"]), Show::All)
+    side_by_side(crates::all()?, CRATE_LANES)
 }
 
 /// `cargo xtask test`
 pub(crate) fn test() -> Result<Total> {
     let mut left_out = LeftOut::default();
-    let mut total = test_quick()?;
-    if left_out.allows_processes() {
-        total = total.and(test_processes(&mut left_out)?);
-    }
+    let total = if left_out.allows_processes() { test_all(&mut left_out)? } else { test_quick()? };
     left_out.tell();
-    total.left_out = left_out.count();
-    Ok(total)
+    Ok(Total { left_out: left_out.count(), ..total })
 }
 
 /// `cargo xtask test PART [PATTERN]`
 pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
     let suite = part.strip_prefix("go/").unwrap_or(part);
-    let total = if root().join("crates").join(part).join("Cargo.toml").exists() && part != "client" {
-        let package = format!("quorate-{part}");
-        let arguments = ["test", "--locked", "--package", &package, "--tests", "--no-fail-fast", "--"];
-        tests(part, cargo().args(arguments).args(pattern), Show::All)?
+    let total = if crates::exists(part) {
+        let mut suites = crates::one(part)?;
+        for (_, command) in &mut suites {
+            command.args(pattern);
+        }
+        side_by_side(suites, CRATE_LANES)?
     } else if go::SUITES.contains(&suite) {
-        build_programs(&[suite])?;
+        crates::all()?;
+        go::build(&[suite])?;
         tests(suite, go::suite(suite).args(pattern.map(|pattern| format!("-test.run={pattern}"))), Show::All)?
     } else {
         bail!("{part} is no crate of the workspace, and none of the suites {}", go::SUITES.join(", "));
@@ -73,23 +67,39 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
     Ok(total)
 }
 
-/// Everything with real processes and real clients, as far as its programs are there.
-fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
+/// Runs the tests of the crates, and those with real processes and clients as far as their programs are there.
+fn test_all(left_out: &mut LeftOut) -> Result<Total> {
     if left_out.allows(UPGRADE) {
         last_release::build()?;
     }
-    build_programs(&go::SUITES)?;
+    let (simulations, units): (Vec<Suite>, _) =
+        crates::all()?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
+    let total = side_by_side(units, CRATE_LANES)?;
+    go::build(&go::SUITES)?;
+
+    // The simulator needs only a processor, and real processes wait much of the time. So it runs in the time that they leave.
+    let simulations = simulations.into_iter().map(|(name, command)| (name, at_low_priority(&command))).collect();
+    std::thread::scope(|scope| {
+        let simulated = scope.spawn(|| side_by_side(simulations, 1));
+        let total = total.and(test_processes(left_out)?);
+        Ok(total.and(simulated.join().expect("running a suite does not panic")?))
+    })
+}
+
+fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
     let mut total = Total::default();
     for server in GOLDEN_SERVERS {
         total = total.and(check(&format!("golden cases on {server}"), &mut golden(server))?);
     }
+
     let suites: Vec<&str> = go::SUITES.into_iter().filter(|name| left_out.allows(name)).collect();
     let languages = clients::LANGUAGES.into_iter().filter(|name| left_out.allows(name)).collect();
     let packages = left_out.allows(PACKAGES).then(|| (PACKAGES.to_owned(), packages()));
+
     // Clients are fetched and compiled while the suites wait for their servers.
     let (suites, clients) = std::thread::scope(|scope| {
         let clients = scope.spawn(|| clients(languages));
-        let suites = suites.iter().map(|name| ((*name).to_owned(), go::suite(name))).collect();
+        let suites = suites.iter().map(|name| (format!("go/{name}"), go::suite(name))).collect();
         (side_by_side(suites, LANES), clients.join().expect("preparing clients does not panic"))
     });
     let clients = clients?.into_iter().chain(packages).collect();
@@ -111,7 +121,7 @@ pub(crate) fn test_clients() -> Result<Total> {
 
 /// The published clients and the library for applications, ready to be tested.
 fn clients(languages: Vec<&str>) -> Result<Vec<Suite>> {
-    required(rust_client("build").args(["--quiet", "--package", "protoc", "--example", "protoc"]))?;
+    build_protoc()?;
     let published = ["--quiet", "--package", "quorate-client-tests"];
     let recipes = ["--quiet", "--locked", "--no-fail-fast"];
     required(rust_client("test").args(published).arg("--no-run"))?;
@@ -133,57 +143,9 @@ pub(crate) fn test_programs() -> Result<Total> {
     if last_release::is_there() {
         last_release::build()?;
     }
-    build_programs(&go::SUITES)?;
+    crates::all()?;
+    go::build(&go::SUITES)?;
     Ok(Total::of_check(true))
-}
-
-/// `cargo xtask ci-lints`
-pub(crate) fn lints() -> Result<Total> {
-    let mut total = check("fmt", cargo().args(["fmt", "--all", "--check"]))?;
-    total = total.and(check("fmt of the rust client", rust_client("fmt").args(["--all", "--check"]))?);
-    total = total.and(check("fmt of the recipes", recipes_of_rust("fmt").args(["--check"]))?);
-    total = total.and(check("fmt of the fuzz targets", cargo().args(["fmt", "--manifest-path", FUZZ, "--check"]))?);
-    // gofmt shows what it would change, and succeeds.
-    let formatted = "gofmt -d tests; test -z \"$(gofmt -l tests)\"";
-    total = total.and(check("gofmt", Command::new("sh").args(["-c", formatted]).current_dir(root()))?);
-    let scripts = "shellcheck packaging/build packaging/check packaging/release packaging/debian/quorate.post* deploy/*/*.sh .ci/run";
-    total = total.and(check("shellcheck", Command::new("sh").args(["-c", scripts]).current_dir(root()))?);
-    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--quiet", "--", "-D", "warnings"];
-    total = total.and(check("clippy", cargo().args(clippy))?);
-    required(rust_client("build").args(["--quiet", "--package", "protoc", "--example", "protoc"]))?;
-    let clippy = ["--quiet", "--all-targets", "--", "-D", "warnings"];
-    total = total.and(check("clippy of the rust client", rust_client("clippy").args(clippy))?);
-    let clippy = ["--quiet", "--locked", "--all-targets", "--", "-D", "warnings"];
-    total = total.and(check("clippy of the recipes", recipes_of_rust("clippy").args(clippy))?);
-
-    let mut left_out = LeftOut::default();
-    if left_out.allows("workflows") {
-        total = total.and(check("actionlint", Command::new("actionlint").current_dir(root()))?);
-    }
-    // Advisories need the network, and change without a commit. The workflow checks them.
-    if left_out.allows("dependencies") {
-        total =
-            total.and(check("cargo deny", cargo().args(["deny", "--locked", "check", "bans", "licenses", "sources"]))?);
-    }
-    left_out.tell();
-    Ok(total.and(tidy()?))
-}
-
-/// `cargo xtask tidy`
-pub(crate) fn tidy() -> Result<Total> {
-    let problems = rules::problems(&root())?;
-    for problem in &problems {
-        println!("{problem}");
-    }
-    println!("{} tidy: {} problems", if problems.is_empty() { "ok  " } else { "FAIL" }, problems.len());
-    Ok(Total::of_check(problems.is_empty()))
-}
-
-fn build_programs(suites: &[&str]) -> Result<()> {
-    // The same packages and kinds of targets as the workspace's tests: other choices switch other features of the
-    // dependencies on, and everything would be compiled again.
-    required(cargo().args(["build", "--locked", "--workspace", "--bins", "--tests", "--examples"]))?;
-    go::build(&target_dir().join("debug/quorate"), suites)
 }
 
 /// Runs what the command line prints against what etcdctl printed.
@@ -192,29 +154,5 @@ fn golden(server: &str) -> Command {
     let mut command = Command::new("env");
     command.arg("--default-signal=INT").arg(target_dir().join("debug/examples/golden"));
     command.current_dir(root()).env("QUORATE_TEST_SERVER", go::test_bin().join(server));
-    command
-}
-
-fn rust_client(subcommand: &str) -> Command {
-    with_published_client(RUST_CLIENT, subcommand)
-}
-
-fn recipes_of_rust(subcommand: &str) -> Command {
-    with_published_client(RECIPES, subcommand)
-}
-
-/// cargo in a workspace that stands on the published client.
-fn with_published_client(manifest: &str, subcommand: &str) -> Command {
-    let mut command = cargo();
-    command.args([subcommand, "--manifest-path", manifest]);
-    let target = target_dir().join("rust-client");
-    // The published client compiles .proto files when it is built: our protoc does it, so that nobody has to install one.
-    command.env("PROTOC", target.join("debug/examples/protoc")).env("CARGO_TARGET_DIR", target);
-    command.envs([
-        ("QUORATE_BIN", go::test_bin().join("etcd")),
-        ("QUORATE", go::test_bin().join("quorate")),
-        ("PEER_BIN", go::test_bin().join("etcd-peer")),
-        ("PEER_CTL", go::test_bin().join("etcdctl-peer")),
-    ]);
     command
 }

@@ -47,7 +47,7 @@ const POSTGRES: Tool = Tool {
 const ALL: [Tool; 2] = [GO, OLD_CLIENT];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 16] = [
+const PARTS: [(&str, &[Tool]); 17] = [
     ("apiserver", &[ROOT, CURL, command!("kube-apiserver", ""), command!("helm", "")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
@@ -80,6 +80,7 @@ const PARTS: [(&str, &[Tool]); 16] = [
         ],
     ),
     ("scripts of shells", &[command!("shellcheck", "shellcheck")]),
+    ("JavaScript and Python", &[command!("node", "nodejs"), command!("npm", "npm"), VENV]),
     ("workflows", &[command!("actionlint", "")]),
     ("dependencies", &[command!("cargo-deny", "")]),
 ];

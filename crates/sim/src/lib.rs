@@ -10,6 +10,8 @@ mod hostile;
 pub mod model;
 pub mod net;
 pub mod plant;
+#[cfg(test)]
+mod quick;
 pub mod random;
 pub mod scenario;
 pub mod trace;

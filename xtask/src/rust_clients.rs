@@ -1,0 +1,43 @@
+//! Runs cargo in the two workspaces that stand on the published Rust client.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::go;
+use crate::run::{cargo, required, target_dir};
+
+/// The workspace that drives the published Rust client, apart from the product's, as a user's program is.
+const RUST_CLIENT: &str = "tests/rust/Cargo.toml";
+
+/// The library for applications, a workspace of its own too, with the recipes' tests.
+const RECIPES: &str = "crates/client/Cargo.toml";
+
+/// Builds the `protoc` that the published client needs to compile.
+pub(crate) fn build_protoc() -> Result<()> {
+    required(rust_client("build").args(["--quiet", "--package", "protoc", "--example", "protoc"]))
+}
+
+pub(crate) fn rust_client(subcommand: &str) -> Command {
+    with_published_client(RUST_CLIENT, subcommand)
+}
+
+pub(crate) fn recipes_of_rust(subcommand: &str) -> Command {
+    with_published_client(RECIPES, subcommand)
+}
+
+/// cargo in a workspace that stands on the published client.
+fn with_published_client(manifest: &str, subcommand: &str) -> Command {
+    let mut command = cargo();
+    command.args([subcommand, "--manifest-path", manifest]);
+    let target = target_dir().join("rust-client");
+    // The published client compiles .proto files when it is built. Our protoc does that, so the machine needs none.
+    command.env("PROTOC", target.join("debug/examples/protoc")).env("CARGO_TARGET_DIR", target);
+    command.envs([
+        ("QUORATE_BIN", go::test_bin().join("etcd")),
+        ("QUORATE", go::test_bin().join("quorate")),
+        ("PEER_BIN", go::test_bin().join("etcd-peer")),
+        ("PEER_CTL", go::test_bin().join("etcdctl-peer")),
+    ]);
+    command
+}
