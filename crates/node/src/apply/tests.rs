@@ -62,7 +62,7 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
     assert!(apply_loop.admit(Task::BuildSnapshot).is_none());
     assert_eq!(reported(&mut apply_loop), ["Node(SnapshotBuilt(None))"]);
     assert!(apply_loop.admit(Task::GiveUpRepair).is_none());
-    assert_eq!(reported(&mut apply_loop), ["NobodyToRepair"]);
+    assert_eq!(reported(&mut apply_loop), ["NoRepairSource"]);
     assert!(apply_loop.next_entry().is_none());
 
     // The replacement store has already applied entry 3, the first of the two held entries.
