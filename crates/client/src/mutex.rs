@@ -15,14 +15,14 @@ use crate::txn::by_creation;
 
 use etcd_client::{SortOrder, TxnOp};
 
-/// A lock, known by its path. Cheap to clone.
+/// A lock, known by its path. Cheap to clone. Keep no other keys below that path: they would count as holders.
 ///
 /// ```no_run
 /// # use quorate_client::*;
 /// # async fn example(namespace: Namespace, session: Session) -> Result<()> {
 /// let held = namespace.mutex("jobs/nightly")?.lock(&session).await?;
 /// // Fails if the lock was lost meanwhile.
-/// held.put("jobs/nightly/state", "running").await?;
+/// held.put("state/nightly", "running").await?;
 /// held.release().await?;
 /// # Ok(())
 /// # }
