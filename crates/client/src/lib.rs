@@ -20,6 +20,8 @@
 
 mod barrier;
 mod batch;
+mod check;
+mod checked;
 mod claim;
 mod claims;
 mod directory;
@@ -50,6 +52,8 @@ mod txn;
 pub use etcd_client;
 
 pub use barrier::Barrier;
+pub use check::Check;
+pub use checked::{CheckedRegistration, Listing};
 pub use directory::{Directory, View};
 pub use double_barrier::{DoubleBarrier, Entered};
 pub use election::{Candidate, Election, Leader, LeaderStream, Leadership, Status};

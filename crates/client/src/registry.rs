@@ -41,7 +41,7 @@ impl Instance {
     }
 
     /// The stored form: with `Op`, which Go's older readers expect.
-    fn stored(&self) -> Vec<u8> {
+    pub(crate) fn stored(&self) -> Vec<u8> {
         serde_json::json!({ "Op": 0, "Addr": self.address, "Metadata": self.metadata }).to_string().into_bytes()
     }
 }
