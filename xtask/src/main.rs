@@ -25,10 +25,11 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   test           every test for which this machine has the programs; the others are named with what to install
   test --quick   the workspace's own tests only
+  test --lints   test, and ci-lints beside it
   test PART [PATTERN]
                  the tests of one crate (store) or Go suite (cluster) whose names match; go/backup names the suite
   soak MINUTES   the simulator, random requests and real faults, for about so long and with new seeds
-  ci             test, then ci-lints
+  ci             the same as test --lints
   ci-lints       formatters, linters, documentation, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
   test-clients   the published clients and the recipes, against the programs in target/test-bin
@@ -39,12 +40,12 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match arguments.as_slice() {
-        ["test"] => steps::test(),
+        ["test"] => steps::test(Vec::new()),
+        ["test", "--lints"] | ["ci"] => steps::test_with_lints(),
         ["test", "--quick"] => steps::test_quick(),
         ["test", part] => steps::test_part(part, None),
         ["test", part, pattern] => steps::test_part(part, Some(pattern)),
         ["soak", minutes] => minutes.parse().context("soak takes a number of minutes").and_then(soak::soak),
-        ["ci"] => steps::test().and_then(|tests| lints::lints().map(|lints| tests.and(lints))),
         ["ci-lints"] => lints::lints(),
         ["tidy"] => lints::tidy(),
         ["test-clients"] => steps::test_clients(),

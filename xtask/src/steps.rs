@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::run::{Show, Suite, Total, at_low_priority, check, required, root, side_by_side, target_dir, tests};
+use crate::run::{Show, Suite, Total, at_low_priority, cargo, check, required, root, side_by_side, target_dir, tests};
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tools::LeftOut;
 use crate::{clients, crates, go, last_release};
@@ -38,12 +38,22 @@ pub(crate) fn test_quick() -> Result<Total> {
     side_by_side(crates::all()?, CRATE_LANES)
 }
 
-/// `cargo xtask test`
-pub(crate) fn test() -> Result<Total> {
+/// `cargo xtask test`. The suites `beside` run at a low priority while the tests with real processes wait.
+pub(crate) fn test(beside: Vec<Suite>) -> Result<Total> {
     let mut left_out = LeftOut::default();
-    let total = if left_out.allows_processes() { test_all(&mut left_out)? } else { test_quick()? };
+    let total = match left_out.allows_processes() {
+        true => test_all(&mut left_out, beside)?,
+        false => test_quick()?.and(side_by_side(beside, 1)?),
+    };
     left_out.tell();
     Ok(Total { left_out: left_out.count(), ..total })
+}
+
+/// `cargo xtask test --lints`
+pub(crate) fn test_with_lints() -> Result<Total> {
+    let mut lints = cargo();
+    lints.args(["xtask", "ci-lints"]);
+    test(vec![("lints".to_owned(), lints)])
 }
 
 /// `cargo xtask test PART [PATTERN]`
@@ -68,7 +78,7 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
 }
 
 /// Runs the tests of the crates, and those with real processes and clients as far as their programs are there.
-fn test_all(left_out: &mut LeftOut) -> Result<Total> {
+fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
     if left_out.allows(UPGRADE) {
         last_release::build()?;
     }
@@ -78,9 +88,10 @@ fn test_all(left_out: &mut LeftOut) -> Result<Total> {
     go::build(&go::SUITES)?;
 
     // The simulator needs only a processor, and real processes wait much of the time. So it runs in the time that they leave.
-    let simulations = simulations.into_iter().map(|(name, command)| (name, at_low_priority(&command))).collect();
+    let background =
+        beside.into_iter().chain(simulations).map(|(name, command)| (name, at_low_priority(&command))).collect();
     std::thread::scope(|scope| {
-        let simulated = scope.spawn(|| side_by_side(simulations, 1));
+        let simulated = scope.spawn(|| side_by_side(background, CRATE_LANES));
         let total = total.and(test_processes(left_out)?);
         Ok(total.and(simulated.join().expect("running a suite does not panic")?))
     })
