@@ -53,7 +53,18 @@ const PARTS: [(&str, &[Tool]); 17] = [
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[command!("zsh", "zsh"), command!("fish", "fish")]),
     ("faults", &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("cc", "gcc")]),
-    ("stories", &[ROOT, IP, CURL, command!("unshare", "util-linux")]),
+    (
+        "stories",
+        &[
+            ROOT,
+            IP,
+            CURL,
+            VENV,
+            command!("unshare", "util-linux"),
+            command!("dig", "bind9-dnsutils"),
+            command!("haproxy", "haproxy"),
+        ],
+    ),
     (
         "rolling upgrade",
         &[Tool { name: "the repository's history", package: "", is_there: crate::last_release::is_there }],

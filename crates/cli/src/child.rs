@@ -10,8 +10,8 @@ use std::{fs, io};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use quorate_go_compat::io_text;
 use quorate_go_compat::word;
+use quorate_go_compat::{duration_text, io_text};
 
 /// How a child ended without success.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,10 +67,31 @@ pub(crate) async fn run_until(
     variables: &[(&str, String)],
     over: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
+    supervise(words, variables, std::future::pending(), over).await
+}
+
+/// Works like [`run_until`]. When `asked` is ready, the command also gets SIGTERM, and may then take its time.
+///
+/// # Errors
+/// It could not be started, or ended by itself without success.
+pub(crate) async fn supervise(
+    words: &[String],
+    variables: &[(&str, String)],
+    asked: impl Future<Output = ()>,
+    over: impl Future<Output = ()>,
+) -> Result<bool, ChildFault> {
     let [program, ..] = words else { return Ok(true) };
     let mut child = start(words, variables)?;
+
+    let ended = async {
+        tokio::select! {
+            status = child.wait() => return status,
+            () = asked => terminate(&child),
+        }
+        child.wait().await
+    };
     tokio::select! {
-        status = child.wait() => check_status(program, status).map(|()| true),
+        status = ended => check_status(program, status).map(|()| true),
         () = over => {
             end_all(&mut child).await;
             Ok(false)
@@ -78,21 +99,26 @@ pub(crate) async fn run_until(
     }
 }
 
-/// Runs a command to its end, and asks it for that when `asked` says so.
+/// Runs a line with `sh -c`, and ends it with all that it started when `stop` is ready or the time is over.
 ///
 /// # Errors
-/// It could not be started, or ended without success.
-pub(crate) async fn run_asked(words: &[String], asked: impl Future<Output = ()>) -> Result<(), ChildFault> {
-    let [program, ..] = words else { return Ok(()) };
-    let mut child = start(words, &[])?;
-    let status = tokio::select! {
-        status = child.wait() => status,
-        () = asked => {
-            terminate(&child);
-            child.wait().await
-        }
-    };
-    check_status(program, status)
+/// The reason why it did not succeed, for the user.
+pub(crate) async fn run_line(
+    line: &str,
+    variables: &[(&str, String)],
+    timeout: Duration,
+    stop: impl Future<Output = ()>,
+) -> Result<(), String> {
+    let words = ["sh", "-c", line].map(str::to_owned);
+    let mut is_stopped = false;
+    let over = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
+
+    match run_until(&words, variables, over).await {
+        Ok(true) => Ok(()),
+        Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
+        Ok(false) => Err(format!("it did not end within {}", duration_text(timeout))),
+        Err(fault) => Err(fault.message),
+    }
 }
 
 fn start(words: &[String], variables: &[(&str, String)]) -> Result<Child, ChildFault> {

@@ -1,10 +1,14 @@
-//! Names on the network: SRV records ([`look_up`]), and connections to host names ([`connect()`]).
+//! Names on the network: SRV records ([`look_up`]), connections to host names ([`connect()`]), and the [`Zone`] in which a member
+//! publishes the instances of services.
 
 mod configuration;
 mod connect;
+pub mod instance;
 mod proxy;
 mod srv;
+mod zone;
 
 pub use connect::{authority, connect};
 pub use proxy::connect_by_environment;
 pub use srv::{Srv, look_up};
+pub use zone::{Origin, QUERY_BYTES_MAX, Skipped, Transport, Zone};

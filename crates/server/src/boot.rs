@@ -17,6 +17,7 @@ use crate::auth::Authenticator;
 use crate::auto::Token;
 use crate::backup::{self, Backup};
 use crate::config::Config;
+use crate::dns::DnsServer;
 use crate::request::Gate;
 use crate::state::ServerState;
 use anyhow::Context;
@@ -54,6 +55,7 @@ struct Prepared {
     authenticator: Authenticator,
     backup_key: Option<Key>,
     claims: Claims,
+    dns: Option<DnsServer>,
     metrics: Arc<Metrics>,
 }
 
@@ -95,14 +97,14 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         crate::http::profiles::enable();
     }
 
-    let prepared = Prepared::new(&config)?;
-    let _locks = lock_folders(&config)?;
-
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
+    let prepared = runtime.block_on(async { Prepared::new(&config) })?;
+    let _locks = lock_folders(&config)?;
+
     let ports = || Claims::while_waiting(&config, &prepared.tls);
     let data = open_data(&config, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)?;
     let threads = ClientThreads::start(client_threads::count(config.client_threads), runtime.handle().clone())
@@ -125,6 +127,7 @@ impl Prepared {
             authenticator: Authenticator::start(&config.tokens, config.bcrypt_cost)?,
             backup_key: config.backup.key()?,
             claims: Claims::new(config, &tls)?,
+            dns: config.dns.as_ref().map(DnsServer::bind).transpose()?,
             metrics: Arc::new(Metrics::with_detail(config.operability.metrics)),
             tls,
         })
@@ -139,7 +142,7 @@ impl Server {
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
-        let Prepared { tls, authenticator, backup_key, claims, metrics } = prepared;
+        let Prepared { tls, authenticator, backup_key, claims, dns, metrics } = prepared;
         let listeners = claims.listen()?;
 
         let rights_are_certain = data.rights_are_certain();
@@ -185,6 +188,10 @@ impl Server {
 
         let (ready, readiness) = watch::channel(false);
         let mut clients = listeners.serve(&config, &member, &server, &readiness, &stopped);
+        if let Some(dns) = dns {
+            dns.start(handle.reader().clone(), server.metrics.clone(), readiness.clone())?;
+        }
+
         let served = std::mem::take(&mut clients.served);
         let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
         Ok(Self { member, backup, clients, readiness, stop, publishing, exporting })

@@ -7,6 +7,7 @@ mod backup;
 pub mod boot;
 pub mod config;
 mod discovery;
+mod dns;
 pub mod entry;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]

@@ -184,7 +184,7 @@ func start(t *testing.T, programs string) *shell {
 	private := "mkdir -p /run/netns && mount -t tmpfs none /run/netns && ip link set lo up && exec bash --norc"
 	command := exec.Command("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-c", private)
 	command.Dir = folder
-	command.Env = append(os.Environ(), "PATH="+programs+":"+os.Getenv("PATH"), "LC_ALL=C")
+	command.Env = append(os.Environ(), "PATH="+programs+":"+os.Getenv("PATH")+":/usr/sbin", "LC_ALL=C")
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	input, err := command.StdinPipe()
 	Must(t, err)
@@ -267,6 +267,12 @@ func TestConnector(t *testing.T) { tell(t, "stories/connector-v2.md", Programs(t
 
 // TestPartition is told with our own etcdctl.
 func TestPartition(t *testing.T) { tell(t, "stories/partition.md", Programs(t).Control) }
+
+// TestWebServers is told with HAProxy, dig and the C library's resolver.
+func TestWebServers(t *testing.T) {
+	t.Parallel()
+	tell(t, "stories/web-servers.md", Programs(t).Control)
+}
 
 // TestManual runs the pages of the manual that have commands to run, each on a machine of its own where nothing else runs.
 func TestManual(t *testing.T) {

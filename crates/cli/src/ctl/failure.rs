@@ -15,6 +15,8 @@ pub(crate) const INPUT: i32 = 3;
 pub(crate) const FEATURE: i32 = 4;
 /// What ran was ended from outside, such as a watch by the server.
 pub(crate) const INTERRUPTED: i32 = 5;
+/// Another client holds a lock for longer than the command may wait. It is `EX_TEMPFAIL` of sysexits.h.
+pub(crate) const HELD: i32 = 75;
 /// The words of the command line are wrong.
 pub(crate) const ARGUMENTS: i32 = 128;
 

@@ -20,7 +20,7 @@ use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN,
 use leases::LEASE;
 use members::{MEMBER, OWN_MEMBER};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
-use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, REGISTER};
+use recipes::{DISCOVER, ELECT, LOCK, MEMBERS, OBSERVE, OWN_ELECT, OWN_LOCK, REGISTER, RENDER};
 use utility::{CHECK, COMPLETION, HELP, MAKE_MIRROR, MAN, OPTIONS, VERSION};
 
 /// A command that does something. The type of `action` lets callers name any `async fn`.
@@ -80,11 +80,12 @@ static OWN_ROOT: Command<Action> = Command {
         SNAPSHOT,
         TOP,
         DISCOVER,
-        ELECT,
-        LOCK,
+        OWN_ELECT,
+        OWN_LOCK,
         MEMBERS,
         OBSERVE,
         REGISTER,
+        RENDER,
         OWN_AUTH,
         ROLE,
         USER,

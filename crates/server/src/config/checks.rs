@@ -1,12 +1,14 @@
 //! From given values to a consistent [`Config`]: defaults, derived values, and every rule between settings.
 
 use super::discovery::{self, Finding};
+use super::dns;
 use super::given::{Lookup, Note, Values};
 use super::integrity::{self, IntegritySettings};
 use super::operability::{self, Operability};
 use super::security::{self, Listening};
 use crate::auth::options::{self, TokenOptions};
 use crate::backup::BackupSettings;
+use crate::dns::DnsSettings;
 use quorate_datadir::layout::Folders;
 use quorate_go_compat::urls::{self, Address};
 use quorate_member::REQUEST_BYTES_MAX;
@@ -71,6 +73,8 @@ pub struct Config {
     pub quota_bytes: u64,
     /// What is done for the data.
     pub integrity: IntegritySettings,
+    /// The DNS server, if it is on.
+    pub dns: Option<DnsSettings>,
     /// The continuous backup.
     pub backup: BackupSettings,
     /// `--watch-progress-notify-interval`.
@@ -233,6 +237,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         max_txn_ops: usize::try_from(given.unsigned("max-txn-ops")).unwrap_or(usize::MAX),
         quota_bytes,
         integrity: integrity::resolve(&given, &operability.features),
+        dns: dns::resolve(&given)?,
         backup: BackupSettings {
             to: given.text("quorate-backup-to").to_owned(),
             key_file: given.optional("quorate-backup-key-file"),

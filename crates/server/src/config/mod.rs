@@ -5,6 +5,7 @@
 
 mod checks;
 mod discovery;
+mod dns;
 mod features;
 mod file;
 mod given;

@@ -52,6 +52,12 @@ counted! {
     Counts {
         client_connections: Gauge, "quorate_client_connections",
             "Client connections that are open.";
+        dns_queries: Counter, "quorate_dns_queries_total",
+            "DNS messages that have arrived, malformed ones included.";
+        dns_keys: Gauge, "quorate_dns_keys",
+            "Keys that are published in DNS.";
+        dns_keys_skipped: Counter, "quorate_dns_skipped_keys_total",
+            "Times that a key below the DNS prefix could not be published. The log has the reason.";
         leases_renewed: Counter, "etcd_debugging_lease_renewed_total",
             "The number of renewed leases seen by the leader.";
         disk_free_bytes: Gauge, "quorate_disk_free_bytes",

@@ -7,29 +7,47 @@ use quorate_proto::etcdserverpb::RangeResponse;
 use quorate_store::kv::lock_queue::{Observer, Queue};
 
 use super::interrupt::Interrupt;
-use super::lock::{SESSION_TTL_SECONDS, canceled, hold};
+use super::lock::{SESSION_TTL_SECONDS, canceled, hold, run_command};
 use super::queue::await_turn;
 use crate::ctl::client::{Client, Session};
 use crate::ctl::failure::Failure;
-use crate::ctl::invocation::Invocation;
+use crate::ctl::invocation::{Invocation, OWN_PROGRAM};
 use crate::ctl::print::{Printable, Printer};
+
+/// The TTL of a leader that runs a command, in seconds. It is how long a dead leader's work rests.
+const COMMAND_TTL_SECONDS: i64 = 10;
 
 /// `elect`
 pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
     let listen = run.values.is_set("listen");
-    let (name, proposal) = match run.words() {
-        [name] => (name.clone(), None),
-        [name, proposal] => (name.clone(), Some(proposal.clone())),
+    let is_own = run.program == OWN_PROGRAM;
+    let (name, proposal, command) = match run.words() {
+        // The dashes keep the first word of a command from being taken for a proposal.
+        [_, _, ..] if is_own && run.values.words_before_dashes == Some(1) && run.words().len() > 2 => {
+            return Err(Failure::arguments("elect takes a name and a proposal before -- and its command"));
+        }
+        [name] => (name.clone(), None, Vec::new()),
+        [name, proposal] => (name.clone(), Some(proposal.clone()), Vec::new()),
+        [name, proposal, command @ ..] if is_own && run.values.words_before_dashes == Some(2) => {
+            (name.clone(), Some(proposal.clone()), command.to_vec())
+        }
         _ => {
             let message = "elect takes one election name argument and an optional proposal argument";
             return Err(Failure::arguments(message));
         }
     };
+    let ttl_seconds = match run.values.is_given("ttl").then(|| run.values.int("ttl")) {
+        Some(..=0) => return Err(Failure::arguments("--ttl is not a number of seconds above zero")),
+        Some(given) => given,
+        None if command.is_empty() => SESSION_TTL_SECONDS,
+        None => COMMAND_TTL_SECONDS,
+    };
+
     let (client, printer) = run.client().await?;
     match proposal {
         None if !listen => Err(Failure::arguments("no proposal argument but -l not set")),
         Some(_) if listen => Err(Failure::arguments("proposal given but -l is set")),
-        Some(proposal) => campaign(client, printer, &name, &proposal).await,
+        Some(proposal) => campaign(client, printer, &name, &proposal, ttl_seconds, &command).await,
         None => {
             let mut interrupt = Interrupt::listen()?;
             tokio::select! {
@@ -40,14 +58,25 @@ pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-async fn campaign(mut client: Client, printer: Printer, name: &str, proposal: &str) -> Result<(), Failure> {
-    let mut session = Session::start(client.clone(), SESSION_TTL_SECONDS).await?;
+async fn campaign(
+    mut client: Client,
+    printer: Printer,
+    name: &str,
+    proposal: &str,
+    ttl_seconds: i64,
+    command: &[String],
+) -> Result<(), Failure> {
+    let mut session = Session::start(client.clone(), ttl_seconds).await?;
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
-        turn = await_turn(&mut client, name, &mut session, proposal) => turn,
+        turn = await_turn(&mut client, name, &mut session, proposal, None) => turn,
         () = interrupt.wait() => Err(canceled()),
     };
+
     let result = match turn {
+        Ok(Some((place, _))) if !command.is_empty() => {
+            run_command(&mut client, &mut session, &place, command, interrupt.terminated(), Some(expired())).await
+        }
         Ok(Some((place, own))) => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,

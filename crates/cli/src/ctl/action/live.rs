@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::pages::range_of;
-use crate::ctl::client::{Client, Watch};
+use crate::ctl::client::{Client, Deadline, Watch};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::watch_reply::WatchReply;
 use quorate_go_compat::word;
@@ -21,6 +21,8 @@ pub(crate) struct Live {
     range: pb::RangeRequest,
     known: BTreeMap<Bytes, KeyValue>,
     watch: Watch,
+    /// Whether the watch has ended at a compaction, so that the keys must be read again.
+    is_compacted: bool,
 }
 
 impl Live {
@@ -28,26 +30,48 @@ impl Live {
     ///
     /// # Errors
     /// What the server said.
-    pub(crate) async fn start(mut client: Client, prefix: &str) -> Result<(Self, pb::RangeResponse), Failure> {
-        let (key, range_end) = range_of(&word::bytes(prefix));
-        let range = pb::RangeRequest { key, range_end, ..Default::default() };
-        let read = client.ask(range.clone()).await?;
-        let watch = watch_after(&client, &range, &read);
-        Ok((Self { client, range, known: by_key(&read), watch }, read))
+    pub(crate) async fn start(client: Client, prefix: &str) -> Result<(Self, pb::RangeResponse), Failure> {
+        let deadline = client.command_deadline();
+        Self::start_by(client, prefix, deadline).await
     }
 
-    /// Waits for the next changes. This may be dropped at any time while no compaction is bridged.
+    /// Works like [`Self::start`], with another deadline.
+    ///
+    /// # Errors
+    /// What the server said.
+    pub(crate) async fn start_by(
+        mut client: Client,
+        prefix: &str,
+        deadline: Deadline,
+    ) -> Result<(Self, pb::RangeResponse), Failure> {
+        let (key, range_end) = range_of(&word::bytes(prefix));
+        let range = pb::RangeRequest { key, range_end, ..Default::default() };
+        let read = client.call(range.clone(), deadline).await?;
+        let watch = watch_after(&client, &range, &read);
+        Ok((Self { client, range, known: by_key(&read), watch, is_compacted: false }, read))
+    }
+
+    /// Returns the keys as they were at the revision of the last change that was reported.
+    pub(crate) fn keys(&self) -> &BTreeMap<Bytes, KeyValue> {
+        &self.known
+    }
+
+    /// Waits for the next changes. The future may be dropped at any time.
     ///
     /// # Errors
     /// Why the server ended the watch.
     pub(crate) async fn next(&mut self) -> Result<WatchReply, Failure> {
         loop {
-            let reply = self.watch.next().await;
-            if reply.compact_revision > 0 {
+            if self.is_compacted {
                 let changes = self.difference().await?;
                 if !changes.events.is_empty() {
                     return Ok(changes);
                 }
+            }
+
+            let reply = self.watch.next().await;
+            if reply.compact_revision > 0 {
+                self.is_compacted = true;
                 continue;
             }
             if let Some(reason) = reply.ended {
@@ -75,6 +99,7 @@ impl Live {
         let events = difference(&self.known, &newer, revision);
         self.watch = watch_after(&self.client, &self.range, &read);
         self.known = newer;
+        self.is_compacted = false;
         Ok(WatchReply { header: read.header, events, ..WatchReply::default() })
     }
 }

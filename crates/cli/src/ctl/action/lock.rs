@@ -7,13 +7,14 @@
 use super::interrupt::Interrupt;
 use super::queue::{await_turn, leave};
 use crate::child;
-use crate::ctl::client::{Client, Session};
+use crate::ctl::client::{Client, Session, before};
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::print::Printable;
 use quorate_go_compat::word;
 use quorate_store::kv::lock_queue::Place;
+use tokio::time::Instant;
 
 /// The TTL of a session whose flag says nothing sensible, in seconds.
 pub(crate) const SESSION_TTL_SECONDS: i64 = 60;
@@ -27,19 +28,28 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     let (name, command) = (name.clone(), command.to_vec());
     let stops_command = run.program == OWN_PROGRAM;
     let ttl_seconds = Some(run.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
+    let wait = run.values.is_given("wait").then(|| run.values.duration("wait"));
     let (mut client, printer) = run.client().await?;
-    let mut session = Session::start(client.clone(), ttl_seconds).await?;
+
+    // A command that may wait only so long does not wait for ever for the cluster either.
+    let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
+    let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
+    let mut session = before(last, Session::start(client.clone(), ttl_seconds)).await??;
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
-        turn = await_turn(&mut client, &name, &mut session, "") => turn,
+        turn = before(last, await_turn(&mut client, &name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
         () = interrupt.wait() => Err(canceled()),
     };
+
     let result = match turn {
         Ok(Some((place, own))) if command.is_empty() => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
-        Ok(Some((place, _))) => run_command(&mut client, &mut session, &place, &command, stops_command).await,
+        Ok(Some((place, _))) => {
+            let lost = stops_command.then(expired);
+            run_command(&mut client, &mut session, &place, &command, std::future::pending(), lost).await
+        }
         Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),
     };
@@ -67,24 +77,25 @@ pub(super) async fn hold(
     }
 }
 
-/// Keeps the lock until the command is done.
-async fn run_command(
+/// Keeps the turn until the command is done. The command gets SIGTERM when `asked` is ready. If there is a failure for a `lost`
+/// session, that loss ends the command; otherwise it runs on, as under etcdctl.
+pub(super) async fn run_command(
     client: &mut Client,
     session: &mut Session,
     place: &Place,
     command: &[String],
-    stops_command: bool,
+    asked: impl Future<Output = ()>,
+    lost: Option<Failure>,
 ) -> Result<(), Failure> {
     let key = word::from_bytes(&place.key);
     let variables = [("ETCD_LOCK_KEY", key.clone()), ("ETCD_LOCK_REV", place.revision.to_string())];
-    let ran = if stops_command {
-        child::run_until(command, &variables, session.lost()).await
-    } else {
-        child::run(command, &variables).await.map(|()| true)
-    };
-    if matches!(ran, Ok(false)) {
-        return Err(expired());
+    let over = async { if lost.is_some() { session.lost().await } else { std::future::pending().await } };
+
+    let ran = child::supervise(command, &variables, asked, over).await;
+    if let (Ok(false), Some(lost)) = (&ran, lost) {
+        return Err(lost);
     }
+
     if let Err(error) = leave(client, place).await {
         // What was done is done, whoever hears of it.
         eprintln!("{key} is free when its lease has ended: {}", error.message);

@@ -27,6 +27,8 @@ pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod pages;
 pub(crate) mod queue;
+pub(crate) mod register;
+pub(crate) mod render;
 pub(crate) mod replace;
 pub(crate) mod revision;
 pub(crate) mod role;

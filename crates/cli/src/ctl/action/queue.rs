@@ -7,9 +7,10 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, W
 use quorate_proto::mvccpb::Event;
 use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
 
-use crate::ctl::client::{Client, Session, Watch};
-use crate::ctl::failure::{CallError, Failure};
+use crate::ctl::client::{Client, Deadline, Session, Watch};
+use crate::ctl::failure::{self, CallError, Failure};
 use quorate_go_compat::word;
+use tokio::time::timeout_at;
 
 impl Access for Client {
     type Error = Failure;
@@ -41,16 +42,25 @@ impl Changes for Watch {
 /// gives the place's key and value as they are then. None: the session is over, and another one may have the turn.
 ///
 /// # Errors
-/// The server's refusal, or no answer.
+/// The server's refusal, or no answer. Or another client still has the turn at the deadline. A turn that is free is
+/// taken even after the deadline.
 pub(crate) async fn await_turn(
     client: &mut Client,
     name: &str,
     session: &mut Session,
     value: &str,
+    deadline: Deadline,
 ) -> Result<Option<(Place, RangeResponse)>, Failure> {
     let (queue, lease) = (Queue::new(&word::bytes(name)), session.lease);
     let waiting = async {
         let place = take(client, queue.key(lease), value, lease).await?;
+        if let Some(deadline) = deadline
+            && timeout_at(deadline, place.await_turn(&queue, client)).await.is_err()
+            && client.read(queue.oldest()).await?.kvs.first().is_some_and(|first| first.key != place.key)
+        {
+            return Err(Failure::new(failure::HELD, format!("another client holds {name}")));
+        }
+
         let own = place.await_turn(&queue, client).await?;
         Ok::<_, Failure>(own.map(|own| (place, own)))
     };

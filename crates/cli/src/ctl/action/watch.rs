@@ -127,14 +127,19 @@ fn show(reply: &WatchReply, printer: Printer) -> Result<(), Failure> {
     printer.print(Printable::Watch(reply))
 }
 
-async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) -> Result<(), Failure> {
+/// Returns the variables that describe an event to a command.
+pub(super) fn event_variables(revision: i64, event: &Event) -> Vec<(&'static str, String)> {
     let kv = event.kv.clone().unwrap_or_default();
-    let variables = [
-        ("ETCD_WATCH_REVISION", reply.header.unwrap_or_default().revision.to_string()),
+    vec![
+        ("ETCD_WATCH_REVISION", revision.to_string()),
         ("ETCD_WATCH_EVENT_TYPE", quote(event.r#type().as_str_name().as_bytes())),
         ("ETCD_WATCH_KEY", quote(&kv.key)),
         ("ETCD_WATCH_VALUE", quote(&kv.value)),
-    ];
+    ]
+}
+
+async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) -> Result<(), Failure> {
+    let variables = event_variables(reply.header.unwrap_or_default().revision, event);
     child::run(command, &variables).await.map_err(|fault| {
         let words: Vec<String> = command.iter().map(|each| quote(&word::bytes(each))).collect();
         eprintln!("command [{}] error ({})", words.join(" "), fault.message);

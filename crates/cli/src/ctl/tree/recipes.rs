@@ -2,8 +2,12 @@
 
 use super::{Action, CONCURRENCY, leaf};
 use crate::command_line::tree::Command;
-use crate::ctl::action::{elect, lock, service};
-use quorate_go_compat::flags::{Flag, Kind};
+use crate::ctl::action::{elect, lock, register, render, service};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
+
+const TTL: Flag = Flag::new("ttl", Kind::Int, "timeout for session").or("10");
+
+const LISTEN: Flag = Flag::new("listen", Kind::Bool, "observation mode").short('l');
 
 pub(super) const DISCOVER: Command<Action> =
     leaf("discover <service> [options]", "Shows the registered instances of a service", &service::discover)
@@ -17,32 +21,80 @@ pub(super) const MEMBERS: Command<Action> =
         .flags(&[Flag::new("watch", Kind::Bool, "show who comes and goes, until interrupted")])
         .lesson("PROGRAM members workers\nPROGRAM members workers --watch");
 
-pub(super) const OBSERVE: Command<Action> =
-    leaf("observe <prefix> [options]", "Shows keys and each change of them, also over compactions", &service::observe)
-        .group(CONCURRENCY)
-        .flags(&[Flag::new("changes-only", Kind::Bool, "do not show the keys as they are first")])
-        .lesson("PROGRAM observe config/\nPROGRAM observe config/ --changes-only");
+pub(super) const OBSERVE: Command<Action> = leaf(
+    "observe <prefix> [options] [-- exec-command arg1 arg2 ...]",
+    "Shows keys and each change of them, also over compactions",
+    &service::observe,
+)
+.group(CONCURRENCY)
+.flags(&[Flag::new("changes-only", Kind::Bool, "do not show the keys as they are first")])
+.lesson("PROGRAM observe config/\nPROGRAM observe config/ --changes-only -- systemctl reload app");
 
 pub(super) const REGISTER: Command<Action> = leaf(
     "register <service> <instance> <address> [exec-command arg1 arg2 ...]",
     "Registers an instance of a service, until interrupted or while a command runs",
-    &service::register,
+    &register::register,
 )
 .group(CONCURRENCY)
-.flags(&[Flag::new("ttl", Kind::Int, "timeout for session").or("10")])
+.flags(&[
+    TTL,
+    Flag::new("check-tcp", Kind::Bool, "list the instance only while its address accepts connections"),
+    Flag::new("check-http", Kind::Text, "list it only while a GET of this URL has a status from 200 to 399"),
+    Flag::new("check-command", Kind::Text, "list it only while this line for sh ends with code 0"),
+    Flag::new("check-interval", Kind::Duration, "time from one check to the next").or("2s"),
+    Flag::new("check-timeout", Kind::Duration, "time after which a check has failed").or("2s"),
+    Flag::new("check-failures", Kind::Uint, "failures in a row that withdraw the instance").or("1"),
+])
 .lesson(
-    "PROGRAM register services/web host-7 10.0.0.7:80\n\
-     PROGRAM register services/web host-7 10.0.0.7:80 -- ./web-server",
+    "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp\n\
+     PROGRAM register services/web host-7 10.0.0.7:80 --check-http=http://10.0.0.7/health -- ./web-server",
 );
+
+pub(super) const RENDER: Command<Action> =
+    leaf("render <prefix> [options]", "Keeps files up to date with the keys below a prefix", &render::render)
+        .group(CONCURRENCY)
+        .flags(&[
+            Flag::new("to-folder", Kind::Text, "write each key as a file below this folder").offering(Hint::File),
+            Flag::new("template", Kind::Text, "render this Jinja template with the keys").offering(Hint::File),
+            Flag::new(
+                "to",
+                Kind::Text,
+                "the file that the template makes; with --once the default is the standard output",
+            )
+            .offering(Hint::File),
+            Flag::new(
+                "check",
+                Kind::Text,
+                "line for sh that must accept the new file or folder, whose path is $RENDERED",
+            ),
+            Flag::new("reload", Kind::Text, "line for sh that runs after files have changed"),
+            Flag::new("timeout", Kind::Duration, "time after which --check or --reload has failed").or("1m0s"),
+            Flag::new("once", Kind::Bool, "render once, and end"),
+        ])
+        .lesson(
+            "PROGRAM render config/app --to-folder=/etc/app --once\n\
+             PROGRAM render services --template=haproxy.j2 --to=haproxy.cfg --check='haproxy -c -f \"$RENDERED\"'",
+        );
 
 pub(super) const ELECT: Command<Action> =
     leaf("elect <election-name> [proposal]", "Observes and participates in leader election", &elect::elect)
         .group(CONCURRENCY)
-        .flags(&[Flag::new("listen", Kind::Bool, "observation mode").short('l')])
+        .flags(&[LISTEN])
         .lesson("PROGRAM elect leader node1\nPROGRAM elect leader --listen");
 
 pub(super) const LOCK: Command<Action> =
     leaf("lock <lockname> [exec-command arg1 arg2 ...]", "Acquires a named lock", &lock::lock)
         .group(CONCURRENCY)
-        .flags(&[Flag::new("ttl", Kind::Int, "timeout for session").or("10")])
+        .flags(&[TTL])
         .lesson("PROGRAM lock backup\nPROGRAM lock backup -- tar -czf /backup/data.tgz /data");
+
+pub(super) const OWN_ELECT: Command<Action> = Command {
+    usage: "elect <election-name> [proposal] [-- exec-command arg1 arg2 ...]",
+    ..ELECT
+        .flags(&[LISTEN, Flag::new("ttl", Kind::Int, "timeout for session, in seconds: 60, or 10 with a command")])
+        .lesson("PROGRAM elect leader node1\nPROGRAM elect leader node1 -- ./scheduler\nPROGRAM elect leader --listen")
+};
+
+pub(super) const OWN_LOCK: Command<Action> = LOCK
+    .flags(&[TTL, Flag::new("wait", Kind::Duration, "give up after this time, with exit code 75; 0 tries once")])
+    .lesson("PROGRAM lock backup\nPROGRAM lock backup --wait=0 -- tar -czf /backup/data.tgz /data");

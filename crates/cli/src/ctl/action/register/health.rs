@@ -1,0 +1,132 @@
+//! Repeats the checks of an instance, and reports when it becomes healthy or unhealthy.
+
+use std::time::Duration;
+
+use quorate_go_compat::flags::Values;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::check::Check;
+use crate::ctl::failure::Failure;
+
+/// The checks that the flags ask for. All of them must pass.
+pub(super) struct Checks {
+    all: Vec<Check>,
+    interval: Duration,
+    timeout: Duration,
+    /// The number of failures in a row after which a healthy instance is unhealthy.
+    failures_max: u64,
+}
+
+/// Whether an instance is healthy. One without checks always is.
+pub(super) struct Health {
+    is_healthy: watch::Receiver<bool>,
+    checking: Option<JoinHandle<()>>,
+}
+
+impl Checks {
+    /// Returns `None` if the flags ask for no check.
+    pub(super) fn read(values: &Values, address: &str) -> Result<Option<Self>, Failure> {
+        let mut all = Vec::new();
+        if values.is_set("check-tcp") {
+            all.push(Check::tcp(address)?);
+        }
+        if let Some(url) = values.given("check-http") {
+            all.push(Check::http(url)?);
+        }
+        match values.given("check-command") {
+            // An empty line would always pass.
+            Some(line) if line.trim().is_empty() => return Err(Failure::arguments("--check-command is empty")),
+            line => all.extend(line.map(|line| Check::Command(line.to_owned()))),
+        }
+
+        if all.is_empty() {
+            return match ["check-interval", "check-timeout", "check-failures"].iter().find(|name| values.is_given(name))
+            {
+                Some(name) => {
+                    Err(Failure::arguments(format!("--{name} needs --check-tcp, --check-http or --check-command")))
+                }
+                None => Ok(None),
+            };
+        }
+
+        let interval = values.duration("check-interval");
+        let timeout = values.duration("check-timeout");
+        let failures_max = values.uint("check-failures");
+        if interval.is_zero() || timeout.is_zero() || failures_max == 0 {
+            return Err(Failure::arguments(
+                "--check-interval, --check-timeout and --check-failures must be above zero",
+            ));
+        }
+        Ok(Some(Self { all, interval, timeout, failures_max }))
+    }
+
+    /// Runs the checks until the receiver is dropped.
+    async fn repeat(self, is_healthy: watch::Sender<bool>) {
+        let mut failures = 0;
+        let mut last_reason = String::new();
+        loop {
+            let began = Instant::now();
+            let outcome = self.run(&is_healthy).await;
+            if is_healthy.is_closed() {
+                return;
+            }
+
+            let reason = outcome.err().unwrap_or_default();
+            if !reason.is_empty() && reason != last_reason {
+                eprintln!("the check fails: {reason}");
+            }
+            failures = if reason.is_empty() { 0 } else { failures + 1 };
+            if failures == 0 || failures >= self.failures_max {
+                is_healthy.send_replace(failures == 0);
+            }
+            last_reason = reason;
+
+            tokio::select! {
+                () = sleep(self.interval.saturating_sub(began.elapsed())) => {}
+                () = is_healthy.closed() => return,
+            }
+        }
+    }
+
+    async fn run(&self, is_healthy: &watch::Sender<bool>) -> Result<(), String> {
+        for check in &self.all {
+            check.run(self.timeout, is_healthy.closed()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl Health {
+    /// Starts the checks. An instance with checks is unhealthy until they have passed.
+    pub(super) fn start(checks: Option<Checks>) -> Self {
+        let (sender, is_healthy) = watch::channel(checks.is_none());
+        Self { is_healthy, checking: checks.map(|checks| tokio::spawn(checks.repeat(sender))) }
+    }
+
+    /// Returns when the instance is healthy.
+    pub(super) async fn passing(&mut self) {
+        self.becomes(true).await;
+    }
+
+    /// Returns when the instance is unhealthy.
+    pub(super) async fn failing(&mut self) {
+        self.becomes(false).await;
+    }
+
+    /// Ends the checks, and a command that one of them runs.
+    pub(super) async fn stop(self) {
+        drop(self.is_healthy);
+        if let Some(checking) = self.checking {
+            let _ = checking.await;
+        }
+    }
+
+    async fn becomes(&mut self, wanted: bool) {
+        // Without checks there is no sender, and the state never changes.
+        if self.is_healthy.wait_for(|is_healthy| *is_healthy == wanted).await.is_err() {
+            std::future::pending().await
+        }
+    }
+}

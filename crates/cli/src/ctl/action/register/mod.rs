@@ -1,0 +1,229 @@
+//! `register`: lists an instance of a service while this process runs and the instance's checks pass.
+//!
+//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that ends by itself has removed the key.
+//! The checks run here, beside the service, so no member ever connects to an address that a client names.
+
+mod check;
+mod health;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quorate_go_compat::word;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::event::EventType;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::interrupt::Interrupt;
+use super::live::Live;
+use super::lock::canceled;
+use super::queue::take;
+use crate::child;
+use crate::ctl::client::{Client, NO_LEASE, Session};
+use crate::ctl::failure::{CallError, Failure};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::print::write_out;
+use health::{Checks, Health};
+
+/// The pause before another attempt to register.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// An instance, and the session that keeps it listed.
+struct Registration {
+    client: Client,
+    key: String,
+    value: String,
+    ttl_seconds: i64,
+    /// It is kept here, not in a future, so that its lease is revoked wherever the work is interrupted.
+    session: Option<Session>,
+    was_listed: bool,
+}
+
+/// `register`
+pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
+    let [service, instance, address, command @ ..] = run.words() else {
+        return Err(Failure::arguments(
+            "register takes a service, an instance and its address, and an optional command",
+        ));
+    };
+    if service.is_empty() || service.ends_with('/') || instance.is_empty() || instance.contains('/') {
+        return Err(Failure::arguments("a service does not end with a slash, and an instance has none"));
+    }
+    let ttl_seconds = run.values.int("ttl");
+    if ttl_seconds <= 0 {
+        return Err(Failure::arguments("--ttl is not a number of seconds above zero"));
+    }
+
+    let key = format!("{service}/{instance}");
+    let value = serde_json::json!({ "Op": 0, "Addr": address, "Metadata": null }).to_string();
+    let checks = Checks::read(&run.values, address)?;
+    let command = command.to_vec();
+    let (client, _) = run.client().await?;
+    let mut interrupt = Interrupt::listen()?;
+
+    // A command with checks must run before they can pass. Any other starts only when its instance is listed.
+    let mut registration = Registration { client, key, value, ttl_seconds, session: None, was_listed: false };
+    if checks.is_none() {
+        tokio::select! {
+            listed = registration.list() => listed?,
+            () = interrupt.wait() => {
+                let _ = registration.withdraw().await;
+                return Err(canceled());
+            }
+        }
+    }
+
+    let mut health = Health::start(checks);
+    let ended = if command.is_empty() {
+        tokio::select! {
+            Err(failure) = registration.keep(&mut health) => Err(failure),
+            () = interrupt.wait() => Ok(()),
+        }
+    } else {
+        registration.keep_beside(&command, &mut health, &mut interrupt).await
+    };
+
+    let (withdrawn, ()) = tokio::join!(registration.withdraw(), health.stop());
+    match withdrawn {
+        Err(error) if command.is_empty() => return ended.and(Err(error.into())),
+        // The exit code is the command's.
+        Err(error) => registration.warn_of_remaining(&error),
+        Ok(()) => {}
+    }
+    ended
+}
+
+impl Registration {
+    /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the command is ended.
+    async fn keep_beside(
+        &mut self,
+        command: &[String],
+        health: &mut Health,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), Failure> {
+        let refused = Notify::new();
+        let child = child::supervise(command, &[], interrupt.terminated(), refused.notified());
+        tokio::pin!(child);
+
+        tokio::select! {
+            ran = &mut child => ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message)),
+            Err(failure) = self.keep(health) => {
+                refused.notify_one();
+                let _ = child.await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Keeps the instance listed exactly while it is healthy. Fails only if the first attempt to list it is refused.
+    async fn keep(&mut self, health: &mut Health) -> Result<Infallible, Failure> {
+        loop {
+            health.passing().await;
+            tokio::select! {
+                Err(failure) = self.stay_listed() => return Err(failure),
+                () = health.failing() => {}
+            }
+
+            match self.withdraw().await {
+                Ok(()) => {
+                    // A reader that has gone is no reason to stop the service.
+                    let _ = write_out(format!("withdrawn {}\n", self.key).as_bytes());
+                }
+                Err(error) => self.warn_of_remaining(&error),
+            }
+        }
+    }
+
+    async fn stay_listed(&mut self) -> Result<Infallible, Failure> {
+        loop {
+            let Some(session) = &mut self.session else {
+                self.list().await?;
+                continue;
+            };
+
+            tokio::select! {
+                never = restore(self.client.clone(), &self.key, &self.value, session.lease) => match never {},
+                () = session.lost() => eprintln!("lost {}, registering again", self.key),
+            }
+            self.session = None;
+        }
+    }
+
+    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so only later ones are retried.
+    async fn list(&mut self) -> Result<(), Failure> {
+        while let Err(error) = self.put().await {
+            // The lease ends by itself if this fails.
+            let _ = self.withdraw().await;
+            let is_outage = matches!(error.code, tonic::Code::Unavailable | tonic::Code::DeadlineExceeded);
+            if !self.was_listed && !is_outage {
+                return Err(error.into());
+            }
+
+            eprintln!("not registered: {error}");
+            sleep(RETRY_PAUSE).await;
+        }
+
+        self.was_listed = true;
+        let _ = write_out(format!("registered {}\n", self.key).as_bytes());
+        Ok(())
+    }
+
+    async fn put(&mut self) -> Result<(), CallError> {
+        // Each attempt has a connection of its own, since an earlier one may lead to a member that hangs.
+        let mut client = self.client.clone();
+        let session = self.session.insert(Session::start(client.clone(), self.ttl_seconds).await?);
+
+        let key = word::bytes(&self.key).into();
+        let value = word::bytes(&self.value).into();
+        client.ask(pb::PutRequest { key, value, lease: session.lease, ..Default::default() }).await.map(drop)
+    }
+
+    /// Revokes the lease, which removes the key unless another process has taken it over.
+    async fn withdraw(&mut self) -> Result<(), CallError> {
+        match self.session.take() {
+            Some(session) => session.close().await,
+            None => Ok(()),
+        }
+    }
+
+    fn warn_of_remaining(&self, error: &CallError) {
+        eprintln!("{} stays until its lease has ended: {}", self.key, error.message);
+    }
+}
+
+/// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace it and leave.
+async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infallible {
+    loop {
+        // The session reports a lease that has ended.
+        let Err(failure) = restore_until_error(&mut client, key, value, lease).await;
+        if failure.message != NO_LEASE {
+            eprintln!("{key} is not looked after: {}", failure.message);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease: i64) -> Result<Infallible, Failure> {
+    let (mut live, read) = Live::start(client.clone(), key).await?;
+    let key_bytes = word::bytes(key);
+    let mut holder = read.kvs.iter().find(|kv| kv.key == key_bytes).map(|kv| kv.lease);
+    loop {
+        match holder {
+            Some(holder) if holder == lease => {}
+            Some(_) => eprintln!("{key} was registered by another one; waiting for its end"),
+            // If another process is faster, the watch reports its key.
+            None => {
+                take(client, word::bytes(key).into(), value, lease).await?;
+            }
+        }
+
+        let before = holder;
+        while holder == before {
+            for event in live.next().await?.events {
+                let Some(kv) = event.kv.as_ref().filter(|kv| kv.key == key_bytes) else { continue };
+                holder = (event.r#type() == EventType::Put).then_some(kv.lease);
+            }
+        }
+    }
+}

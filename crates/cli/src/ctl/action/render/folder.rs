@@ -1,0 +1,271 @@
+//! `render --to-folder`: one file for each key.
+//!
+//! Clients choose the keys, so a key is a path only if it stays inside the folder, and no symbolic link is followed. A list in the hidden
+//! folder names the files and folders that this command made. It replaces and removes no others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io::ErrorKind;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use quorate_go_compat::quote;
+
+use super::staging::{self, HIDDEN, Staging, failed, has_content};
+use super::{Commands, Keys, report};
+
+/// The list of the paths that were made here. Each ends in a zero byte, and that of a folder has a slash before it.
+const LIST: &str = "written";
+/// The longest name of a file on Linux, and the longest path that a key may make.
+const NAME_BYTES_MAX: usize = 255;
+const PATH_BYTES_MAX: usize = 2_048;
+/// The most skipped keys that one error names.
+const SKIPPED_SHOWN_MAX: usize = 10;
+
+/// A folder that mirrors a prefix.
+pub(super) struct Folder {
+    root: PathBuf,
+    staging: Staging,
+}
+
+/// The paths that were made here, below the root.
+#[derive(Clone, Default, PartialEq)]
+struct Owned {
+    files: BTreeSet<PathBuf>,
+    folders: BTreeSet<PathBuf>,
+}
+
+/// A file that a key asks for.
+struct Wanted<'a> {
+    content: &'a [u8],
+    /// The file that is there.
+    found: Option<Metadata>,
+    is_current: bool,
+}
+
+impl Folder {
+    pub(super) fn open(root: &Path, prefix: &str) -> Result<Self, String> {
+        let root = fs::create_dir_all(root)
+            .and_then(|()| fs::canonicalize(root))
+            .map_err(|error| failed("create", root, &error))?;
+        let staging = Staging::open(&root, format!("folder {prefix}").as_bytes())?;
+        Ok(Self { root, staging })
+    }
+
+    pub(super) fn staging(&self) -> &Staging {
+        &self.staging
+    }
+
+    /// Makes the folder mirror the keys. A key that cannot be a file is skipped, and is an error after the others were written.
+    pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
+        let owned = self.read_list()?;
+        let mut wanted = BTreeMap::new();
+        let mut skipped = Vec::new();
+
+        // Some programs write a key that ends in a slash for each folder.
+        for &(key, content) in
+            keys.iter().filter(|(key, value)| !(value.is_empty() && key.last().is_none_or(|&last| last == b'/')))
+        {
+            match path_of(key).and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted)?))) {
+                Ok((path, file)) => drop(wanted.insert(path, file)),
+                Err(reason) => skipped
+                    .push(format!("the key {} is skipped: {reason}", quote(&key[..key.len().min(PATH_BYTES_MAX)]))),
+            }
+        }
+
+        let gone: Vec<&Path> =
+            owned.files.iter().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
+        if !gone.is_empty() || wanted.values().any(|file| !file.is_current) {
+            let new = self.stage(&wanted, commands.check.is_some())?;
+            commands.check(&new).await?;
+            self.install(&new, &wanted, &gone, owned.clone())?;
+        }
+
+        match skipped.len().checked_sub(SKIPPED_SHOWN_MAX) {
+            _ if skipped.is_empty() => Ok(()),
+            Some(more @ 1..) => Err(format!("{}\nand {more} more", skipped[..SKIPPED_SHOWN_MAX].join("\n"))),
+            _ => Err(skipped.join("\n")),
+        }
+    }
+
+    /// Compares a wanted file with what is there. The keys come in order, so a key that is a parent of this one is in `earlier`.
+    fn inspect<'a>(
+        &self,
+        path: &Path,
+        content: &'a [u8],
+        owned: &Owned,
+        earlier: &BTreeMap<&Path, Wanted<'_>>,
+    ) -> Result<Wanted<'a>, &'static str> {
+        let missing = Wanted { content, found: None, is_current: false };
+        if parents(path).any(|parent| earlier.contains_key(parent)) {
+            return Err("another key is a file where this one needs a folder");
+        }
+
+        for parent in parents(path) {
+            match fs::symlink_metadata(self.root.join(parent)) {
+                Ok(found) if found.is_dir() => {}
+                // The file of a key that is gone is removed before this one is written.
+                Ok(_) if owned.files.contains(parent) => return Ok(missing),
+                Ok(_) => return Err("a file or a symbolic link is where it needs a folder"),
+                Err(_) => return Ok(missing),
+            }
+        }
+
+        let whole = self.root.join(path);
+        match fs::symlink_metadata(&whole) {
+            Err(_) => Ok(missing),
+            Ok(found) if has_content(&whole, &found, content) => {
+                Ok(Wanted { content, found: Some(found), is_current: true })
+            }
+            Ok(found) if found.is_file() && owned.files.contains(path) => Ok(Wanted { found: Some(found), ..missing }),
+            Ok(found) if found.is_dir() && self.holds_only_own(path, owned) => Ok(missing),
+            Ok(_) => Err("this command did not write what is at its path; remove that to let the key have it"),
+        }
+    }
+
+    /// Returns whether a folder and all that it holds were made here.
+    fn holds_only_own(&self, folder: &Path, owned: &Owned) -> bool {
+        let is_own = |entry: fs::DirEntry| {
+            let path = folder.join(entry.file_name());
+            let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_folder { self.holds_only_own(&path, owned) } else { owned.files.contains(&path) }
+        };
+        let entries = fs::read_dir(self.root.join(folder));
+        owned.folders.contains(folder) && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
+    }
+
+    /// Writes the changed files into the hidden folder, and the others too if a check needs the whole set.
+    fn stage(&self, wanted: &BTreeMap<&Path, Wanted<'_>>, is_whole: bool) -> Result<PathBuf, String> {
+        let new = self.staging.clear()?;
+        for (path, file) in wanted.iter().filter(|(_, file)| is_whole || !file.is_current) {
+            let staged = new.join(path);
+            let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
+                true => fs::write(&staged, file.content),
+                false => staging::write(&staged, file.content, file.found.as_ref()),
+            });
+            written.map_err(|error| failed("write", &self.root.join(path), &error))?;
+        }
+        Ok(new)
+    }
+
+    /// Removes the files whose keys are gone, and moves the changed files into place.
+    fn install(
+        &self,
+        new: &Path,
+        wanted: &BTreeMap<&Path, Wanted<'_>>,
+        gone: &[&Path],
+        mut owned: Owned,
+    ) -> Result<(), String> {
+        let changed = || wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| *path);
+
+        // The list names a path before it is made, so that a process that is killed leaves none that the next one takes for foreign.
+        for path in changed() {
+            owned.files.insert(path.to_owned());
+            owned.folders.extend(parents(path).filter(|parent| !self.is_folder(parent)).map(Path::to_owned));
+        }
+        self.write_list(&owned)?;
+        self.staging.begin_change()?;
+
+        for path in gone {
+            self.remove(path)?;
+            owned.files.remove(*path);
+        }
+
+        // A folder is removed after those below it. One that is not empty stays.
+        let needed: BTreeSet<&Path> = wanted.keys().flat_map(|path| parents(path)).collect();
+        let unneeded: Vec<PathBuf> =
+            owned.folders.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
+        for folder in unneeded {
+            if !self.is_folder(&folder) || fs::remove_dir(self.root.join(&folder)).is_ok() {
+                owned.folders.remove(&folder);
+            }
+        }
+
+        for path in changed() {
+            self.move_in(new, path)?;
+        }
+        self.write_list(&owned)?;
+        self.staging.clear().map(drop)
+    }
+
+    fn remove(&self, path: &Path) -> Result<(), String> {
+        // The file may have been replaced by something else, which stays.
+        let whole = self.root.join(path);
+        let is_inside = path.parent().is_none_or(|parent| self.is_folder(parent));
+        if is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file()) {
+            fs::remove_file(&whole).map_err(|error| failed("remove", &whole, &error))?;
+            report("removed", &whole);
+        }
+        Ok(())
+    }
+
+    fn move_in(&self, new: &Path, path: &Path) -> Result<(), String> {
+        // This fails where a symbolic link has appeared since the inspection.
+        for parent in parents(path).filter(|parent| !self.is_folder(parent)) {
+            let whole = self.root.join(parent);
+            fs::create_dir(&whole).map_err(|error| failed("create", &whole, &error))?;
+        }
+
+        let whole = self.root.join(path);
+        fs::rename(new.join(path), &whole).map_err(|error| failed("replace", &whole, &error))?;
+        report("wrote", &whole);
+        Ok(())
+    }
+
+    /// Returns whether a path leads to a folder without passing a symbolic link.
+    fn is_folder(&self, path: &Path) -> bool {
+        path.ancestors().all(|part| fs::symlink_metadata(self.root.join(part)).is_ok_and(|found| found.is_dir()))
+    }
+
+    fn read_list(&self) -> Result<Owned, String> {
+        let list = self.staging.note(LIST);
+        let bytes = match fs::read(&list) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| failed("read", &list, &error))?,
+        };
+
+        let mut owned = Owned::default();
+        for entry in bytes.split(|&byte| byte == 0) {
+            match entry.strip_suffix(b"/") {
+                Some(folder) => owned.folders.extend(path_of(folder).map(Path::to_owned)),
+                None => owned.files.extend(path_of(entry).map(Path::to_owned)),
+            }
+        }
+        Ok(owned)
+    }
+
+    fn write_list(&self, owned: &Owned) -> Result<(), String> {
+        let files = owned.files.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"\0"]);
+        let folders = owned.folders.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"/\0"]);
+        let bytes: Vec<u8> = files.chain(folders).flatten().copied().collect();
+
+        let list = self.staging.note(LIST);
+        let next = list.with_extension("next");
+        staging::write(&next, &bytes, None)
+            .and_then(|()| fs::rename(&next, &list))
+            .map_err(|error| failed("write", &list, &error))
+    }
+}
+
+/// Returns the path that a key names below the folder.
+fn path_of(key: &[u8]) -> Result<&Path, &'static str> {
+    for name in key.split(|&byte| byte == b'/') {
+        if matches!(name, b"" | b"." | b"..") || name.contains(&0) {
+            return Err("a part of it is empty, \".\" or \"..\", or has a zero byte");
+        }
+        if name.len() > NAME_BYTES_MAX || key.len() > PATH_BYTES_MAX {
+            return Err("it is too long for a path");
+        }
+        if name.starts_with(HIDDEN.as_bytes()) {
+            return Err("this command needs that name itself");
+        }
+    }
+    Ok(Path::new(OsStr::from_bytes(key)))
+}
+
+/// Returns the folders above a relative path, from the top down.
+fn parents(path: &Path) -> impl Iterator<Item = &Path> {
+    let upwards: Vec<&Path> = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()).collect();
+    upwards.into_iter().rev()
+}

@@ -1,0 +1,110 @@
+//! The hidden folder in which `render` prepares files and keeps its notes.
+//!
+//! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it. A marker in it
+//! says that files have changed and the service was not reloaded, so a reload is not lost when the process is killed.
+
+use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+
+use quorate_go_compat::{hex, io_text};
+use sha2::{Digest, Sha256};
+
+/// The beginning of the names of these folders.
+pub(super) const HIDDEN: &str = ".quorate-render-";
+/// The folder for new files, and the marker of a reload that is due.
+const NEW: &str = "new";
+const RELOAD: &str = "reload";
+
+/// A hidden folder that this process has locked.
+pub(super) struct Staging {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl Staging {
+    /// Opens the hidden folder in `parent` for one job. Jobs with different names can share a parent.
+    pub(super) fn open(parent: &Path, job: &[u8]) -> Result<Self, String> {
+        let path = parent.join(format!("{HIDDEN}{}", hex(&Sha256::digest(job)[..6])));
+
+        // New files may hold secrets, and have their final permissions only when they are whole.
+        match DirBuilder::new().mode(0o700).create(&path) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(failed("write in", parent, &error)),
+            _ => {}
+        }
+        let found = fs::symlink_metadata(&path).map_err(|error| failed("open", &path, &error))?;
+        if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
+            return Err(format!("{} is not a folder of this user: run as its owner, or remove it", path.display()));
+        }
+
+        let lock = File::open(&path).map_err(|error| failed("open", &path, &error))?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { path, _lock: lock }),
+            Err(TryLockError::WouldBlock) => {
+                Err(format!("another process renders the same files in {}", parent.display()))
+            }
+            Err(TryLockError::Error(error)) => Err(failed("lock", &path, &error)),
+        }
+    }
+
+    /// Returns the path of a note in the hidden folder.
+    pub(super) fn note(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Returns an empty folder for new files.
+    pub(super) fn clear(&self) -> Result<PathBuf, String> {
+        let new = self.path.join(NEW);
+        match fs::remove_dir_all(&new) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &new, &error)),
+            _ => {}
+        }
+
+        // The hidden folder may have been removed together with its parent.
+        let made = DirBuilder::new().mode(0o700).recursive(true).create(&new);
+        made.map_err(|error| failed("create", &new, &error))?;
+        Ok(new)
+    }
+
+    /// Notes that files are about to change.
+    pub(super) fn begin_change(&self) -> Result<(), String> {
+        let marker = self.path.join(RELOAD);
+        File::create(&marker).map(drop).map_err(|error| failed("create", &marker, &error))
+    }
+
+    pub(super) fn is_reload_due(&self) -> bool {
+        self.path.join(RELOAD).exists()
+    }
+
+    /// Notes that the service has the changed files.
+    pub(super) fn end_change(&self) -> Result<(), String> {
+        let marker = self.path.join(RELOAD);
+        fs::remove_file(&marker).map_err(|error| failed("remove", &marker, &error))
+    }
+}
+
+/// Writes and syncs a new file. It gets the owner and the permissions of the file that it will replace.
+pub(super) fn write(path: &Path, content: &[u8], replaced: Option<&Metadata>) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(content)?;
+
+    if let Some(replaced) = replaced {
+        let own = file.metadata()?;
+        if (own.uid(), own.gid()) != (replaced.uid(), replaced.gid()) {
+            fchown(&file, Some(replaced.uid()), Some(replaced.gid()))?;
+        }
+        file.set_permissions(replaced.permissions())?;
+    }
+    file.sync_all()
+}
+
+/// Returns whether a regular file has this content.
+pub(super) fn has_content(path: &Path, found: &Metadata, content: &[u8]) -> bool {
+    found.is_file() && found.len() == content.len() as u64 && fs::read(path).is_ok_and(|read| read == content)
+}
+
+/// Returns the text for an operation on a file that has failed.
+pub(super) fn failed(verb: &str, path: &Path, error: &io::Error) -> String {
+    format!("cannot {verb} {}: {}", path.display().to_string().escape_debug(), io_text::reason(error))
+}

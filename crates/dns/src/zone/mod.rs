@@ -1,0 +1,189 @@
+//! The DNS zone that a prefix of keys describes.
+//!
+//! The key `PREFIX/web/host-7` has the name `host-7.web.ZONE`. As in CoreDNS's etcd plugin, a name also has the records of all names
+//! below it, so `web.ZONE` lists every instance. A record is entered under each of these names when its key is written. A query is
+//! then one lookup in a hash table, whatever the size of the zone.
+
+mod query;
+mod records;
+#[cfg(test)]
+mod tests;
+
+pub use query::{QUERY_BYTES_MAX, Transport};
+
+use crate::instance::{Host, Instance, Malformed, label};
+use hickory_proto::rr::{Name, RecordType};
+use indexmap::IndexMap;
+use records::{Data, records_of};
+use std::collections::HashMap;
+use std::sync::Arc;
+
+/// The most memory that a zone takes.
+const BYTES_MAX: usize = 64 << 20;
+/// Upper estimates of the memory of a key, of a record, and of a record's place under one name. Texts count on top.
+const KEY_BYTES: usize = 512;
+const RECORD_BYTES: usize = 320;
+const PLACE_BYTES: usize = 64;
+/// The same for a name that a key may be the only one to have.
+const NAME_BYTES: usize = 256;
+
+/// The name of a zone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin(Name);
+
+impl Origin {
+    /// Returns `None` if the text is no domain name.
+    pub fn parse(text: &str) -> Option<Self> {
+        let Host::Name(name) = Host::parse(text)? else { return None };
+        Name::from_labels(name.split('.').map(str::as_bytes)).ok().map(Self)
+    }
+}
+
+/// The reason why a key is not in the zone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Skipped {
+    /// The key makes no domain name.
+    #[error("its name has an empty part, or is too long for a domain name")]
+    Name,
+    /// The value is no instance.
+    #[error(transparent)]
+    Value(#[from] Malformed),
+    /// The zone has no room.
+    #[error("the zone has reached its limit of 64 MiB")]
+    Full,
+}
+
+/// A name of the zone: its labels below the origin in lower case, from the top down, each followed by a slash. The origin's is empty.
+type Path = str;
+
+/// The records of one type under one name, each with the number of keys that have it. An `IndexMap` lets a query draw a few of them
+/// at random without a visit to the others.
+type RecordSet = IndexMap<Arc<Data>, u32>;
+
+/// A key that is in the zone.
+struct Entry {
+    path: Box<Path>,
+    records: Vec<Arc<Data>>,
+    bytes: usize,
+}
+
+/// The names and records of a zone.
+pub struct Zone {
+    origin: Name,
+    entries: HashMap<Box<[u8]>, Entry>,
+    /// A name exists exactly while it has a set here, and no set is empty.
+    names: HashMap<Box<Path>, Vec<(RecordType, RecordSet)>>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The serial number of the SOA record.
+    pub serial: u32,
+}
+
+impl Zone {
+    /// Creates an empty zone.
+    pub fn new(Origin(origin): Origin) -> Self {
+        Self { origin, entries: HashMap::new(), names: HashMap::new(), bytes: 0, bytes_max: BYTES_MAX, serial: 0 }
+    }
+
+    /// Returns how many keys are in the zone.
+    pub fn keys(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Enters a key, which is given without the prefix, and replaces its earlier records.
+    ///
+    /// # Errors
+    /// The key cannot be published. Its earlier records are gone all the same.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
+        self.delete(key);
+
+        let (path, name) = self.name_of(key).ok_or(Skipped::Name)?;
+        let instance = Instance::parse(value)?;
+        let records: Vec<Arc<Data>> = records_of(&instance, &name).into_iter().map(Arc::new).collect();
+
+        let places: usize = ancestors(&path).map(|name| PLACE_BYTES * records.len() + name.len()).sum();
+        let new_names = ancestors(&path).filter(|name| !self.names.contains_key(*name)).count();
+        let texts = key.len() + instance.text.len() + (path.len() + NAME_BYTES) * records.len();
+        let bytes = KEY_BYTES + RECORD_BYTES * records.len() + NAME_BYTES * records.len() * new_names + places + texts;
+        if self.bytes + bytes > self.bytes_max {
+            return Err(Skipped::Full);
+        }
+
+        for name in ancestors(&path) {
+            let sets = self.names.entry(name.into()).or_default();
+            for record in &records {
+                let kind = record.data.record_type();
+                let index = sets.iter().position(|(of, _)| *of == kind).unwrap_or_else(|| {
+                    sets.reserve_exact(1);
+                    sets.push((kind, RecordSet::with_capacity(1)));
+                    sets.len() - 1
+                });
+                *sets[index].1.entry(record.clone()).or_default() += 1;
+            }
+        }
+
+        self.bytes += bytes;
+        self.entries.insert(key.into(), Entry { path: path.into(), records, bytes });
+        Ok(())
+    }
+
+    /// Removes a key, which is given without the prefix.
+    pub fn delete(&mut self, key: &[u8]) {
+        let Some(Entry { path, records, bytes }) = self.entries.remove(key) else { return };
+        self.bytes -= bytes;
+
+        for name in ancestors(&path) {
+            let sets = self.names.get_mut(name).expect("a key's names exist");
+            for record in &records {
+                let kind = record.data.record_type();
+                let (_, set) = sets.iter_mut().find(|(of, _)| *of == kind).expect("a key's records are entered");
+                set[record] -= 1;
+                if set[record] == 0 {
+                    set.swap_remove(record);
+                }
+                // A set that was large once must not keep memory that no key is charged for.
+                if set.len() * 4 < set.capacity() {
+                    set.shrink_to_fit();
+                }
+            }
+
+            sets.retain(|(_, set)| !set.is_empty());
+            if sets.is_empty() {
+                self.names.remove(name);
+            }
+        }
+    }
+
+    /// Returns the path and the domain name of a key.
+    fn name_of(&self, key: &[u8]) -> Option<(String, Name)> {
+        let mut parts = key.split(|&byte| byte == b'/');
+        let instance = parts.next_back()?;
+
+        // The name of a service may hold dots, which stay. Those in the name of an instance do not, so that it has no names below it.
+        let services = parts.flat_map(|part| part.rsplit(|&byte| byte == b'.'));
+        let mut labels = Vec::new();
+        for part in services.chain([instance]) {
+            if part.is_empty() || labels.len() > u8::MAX.into() {
+                return None;
+            }
+            labels.push(label(part));
+        }
+
+        // The keys of CoreDNS begin with the zone's own labels.
+        let own = self.origin.iter().len();
+        let is_whole = labels.len() >= own && self.origin.iter().rev().eq(labels[..own].iter().map(String::as_bytes));
+        let labels = &labels[if is_whole { own } else { 0 }..];
+
+        let name = Name::from_labels(labels.iter().rev().map(String::as_bytes).chain(self.origin.iter())).ok()?;
+        Some((labels.iter().flat_map(|label| [label, "/"]).collect(), name))
+    }
+
+    fn set(&self, path: &Path, kind: RecordType) -> Option<&RecordSet> {
+        self.names.get(path)?.iter().find(|(of, _)| *of == kind).map(|(_, set)| set)
+    }
+}
+
+/// Returns the origin's path, the paths between, and the path itself.
+fn ancestors(path: &Path) -> impl Iterator<Item = &Path> {
+    std::iter::once("").chain(path.match_indices('/').map(|(end, _)| &path[..=end]))
+}

@@ -1,0 +1,32 @@
+//! The flags of the DNS server.
+
+use super::given::Lookup;
+use crate::dns::DnsSettings;
+use quorate_dns::Origin;
+use quorate_go_compat::urls::host_and_port;
+use quorate_go_compat::word;
+
+/// Returns `None` if the server is off.
+pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<DnsSettings>, String> {
+    let zone = given.text("quorate-dns-zone");
+    let origin = Origin::parse(zone)
+        .ok_or_else(|| format!("--quorate-dns-zone: {zone:?} is no domain name; write one like quorate.internal"))?;
+
+    // An empty prefix would publish every key that looks like a record.
+    let mut prefix = word::bytes(given.text("quorate-dns-prefix"));
+    if prefix.is_empty() {
+        return Err("--quorate-dns-prefix is empty; name the keys that are published, like services/".to_owned());
+    }
+    if !prefix.ends_with(b"/") {
+        prefix.push(b'/');
+    }
+
+    let address = given.text("quorate-dns-listen");
+    if address.is_empty() {
+        return Ok(None);
+    }
+    let (host, port) = host_and_port(address).filter(|(host, _)| !host.contains([',', '/'])).ok_or_else(|| {
+        format!("--quorate-dns-listen: {address:?} is not HOST:PORT; write one address like 10.0.0.1:8053")
+    })?;
+    Ok(Some(DnsSettings { host: host.to_owned(), port, origin, prefix }))
+}

@@ -1,0 +1,102 @@
+//! The member's DNS server (`--quorate-dns-listen`), which publishes the instances below one prefix of keys.
+//!
+//! It has a thread of its own with a low priority, and its own copy of the zone, which a watch keeps current. A query never touches
+//! the store, so it needs no quorum, and a flood of queries takes no lock that other clients need.
+
+mod follow;
+mod tcp;
+mod udp;
+
+use anyhow::Context;
+use parking_lot::Mutex;
+use quorate_dns::{Origin, Transport, Zone};
+use quorate_net::listen::listen_tcp;
+use quorate_net::thread::spawn_low_priority;
+use quorate_store::reader::StoreReader;
+use quorate_telemetry::metrics::Metrics;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::watch;
+
+/// The settings of the DNS server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DnsSettings {
+    /// The host of `--quorate-dns-listen`. An empty one means all addresses.
+    pub host: String,
+    /// The port of `--quorate-dns-listen`.
+    pub port: u16,
+    /// `--quorate-dns-zone`.
+    pub origin: Origin,
+    /// `--quorate-dns-prefix`, with a slash at its end.
+    pub prefix: Vec<u8>,
+}
+
+/// The sockets of the DNS server, before it serves them.
+pub(crate) struct DnsServer {
+    settings: DnsSettings,
+    tcp: std::net::TcpListener,
+    udp: std::net::UdpSocket,
+}
+
+/// The state that the server's tasks share. They all run on one thread, so the lock is never contended.
+struct Published {
+    zone: Mutex<Zone>,
+    /// Whether the zone was read from a store that can be trusted, and has followed it since.
+    is_current: AtomicBool,
+    reader: StoreReader,
+    metrics: Arc<Metrics>,
+}
+
+impl DnsServer {
+    /// Opens the UDP and TCP sockets. It must be called within a tokio runtime.
+    pub(crate) fn bind(settings: &DnsSettings) -> anyhow::Result<Self> {
+        let bind = || {
+            let tcp = listen_tcp(&settings.host, settings.port)?.into_std()?;
+            let udp = udp::bind(tcp.local_addr()?)?;
+            anyhow::Ok(Self { settings: settings.clone(), tcp, udp })
+        };
+        let address = quorate_dns::authority(&settings.host, settings.port);
+        bind().with_context(|| format!("--quorate-dns-listen: cannot listen on {address}"))
+    }
+
+    /// Serves queries until the process ends. They fail until `readiness` is true, since the store may be far behind until then.
+    pub(crate) fn start(
+        self,
+        reader: StoreReader,
+        metrics: Arc<Metrics>,
+        readiness: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let Self { settings, tcp, udp } = self;
+        tracing::info!(address = tcp.local_addr()?.to_string(), "serving DNS");
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (tcp, udp) = {
+            let _entered = runtime.enter();
+            (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?)
+        };
+
+        let zone = Mutex::new(Zone::new(settings.origin.clone()));
+        let published = Arc::new(Published { zone, is_current: AtomicBool::new(false), reader, metrics });
+        runtime.spawn(udp::serve(udp, published.clone()));
+        runtime.spawn(tcp::serve(tcp, published.clone()));
+
+        let following = async move { follow::run(&settings, &published, readiness).await };
+        spawn_low_priority("dns", move || runtime.block_on(following)).context("cannot start the thread for DNS")?;
+        Ok(())
+    }
+}
+
+impl Published {
+    fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        self.metrics.counts.dns_queries.increment();
+        self.zone.lock().respond(message, transport, self.is_current())
+    }
+
+    /// Returns whether the zone can be trusted. One that was read from a store that turned out wrong must be read again.
+    fn is_current(&self) -> bool {
+        if self.reader.is_quarantined() {
+            self.is_current.store(false, Relaxed);
+        }
+        self.is_current.load(Relaxed)
+    }
+}

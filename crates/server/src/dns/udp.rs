@@ -1,0 +1,83 @@
+//! DNS over UDP.
+//!
+//! A client accepts a response only from the address that it asked. A socket on all addresses would send from the one that the route
+//! prefers, so each response names the address at which its query arrived (`IP_PKTINFO`).
+
+use super::Published;
+use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
+use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt};
+use quorate_dns::{QUERY_BYTES_MAX, Transport};
+use socket2::{Domain, Socket, Type};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+
+/// Room for the control message with the address at which a datagram arrived.
+const CONTROL_BYTES: usize = 128;
+
+/// A datagram that has arrived.
+struct Arrival {
+    length: usize,
+    client: Option<SockaddrStorage>,
+    /// The address to which the client sent it.
+    destination: Option<ControlMessageOwned>,
+}
+
+pub(super) fn bind(address: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    if address.is_ipv6() {
+        // The wildcard takes both families, as it does for TCP.
+        socket.set_only_v6(!address.ip().is_unspecified())?;
+        setsockopt(&socket, Ipv6RecvPacketInfo, &true)?;
+    } else {
+        setsockopt(&socket, Ipv4PacketInfo, &true)?;
+    }
+
+    socket.set_nonblocking(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket.into())
+}
+
+/// Answers queries until the process ends. The kernel drops those for which its buffer has no room.
+pub(super) async fn serve(socket: UdpSocket, published: Arc<Published>) {
+    // The additional byte shows that a query is too long.
+    let mut query = [0; QUERY_BYTES_MAX + 1];
+    loop {
+        let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut query)).await;
+        if let Ok(arrival) = received
+            && let Some(response) = published.respond(&query[..arrival.length], Transport::Udp)
+        {
+            // A response that cannot be sent is lost like any datagram, and the client asks again.
+            let _ = send(&socket, &response, arrival);
+        }
+
+        // A flood must leave turns for the connections, and for the changes of the zone.
+        tokio::task::consume_budget().await;
+    }
+}
+
+fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<Arrival> {
+    let mut control = [0; CONTROL_BYTES];
+    let mut buffers = [IoSliceMut::new(query)];
+    let message = recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::empty())?;
+    Ok(Arrival { length: message.bytes, client: message.address, destination: message.cmsgs()?.next() })
+}
+
+fn send(socket: &UdpSocket, response: &[u8], Arrival { client, mut destination, .. }: Arrival) -> nix::Result<usize> {
+    // The route chooses the interface, since it may differ from the one at which the query arrived.
+    let source = match &mut destination {
+        Some(ControlMessageOwned::Ipv4PacketInfo(info)) => {
+            info.ipi_ifindex = 0;
+            Some(ControlMessage::Ipv4PacketInfo(info))
+        }
+        Some(ControlMessageOwned::Ipv6PacketInfo(info)) => {
+            info.ipi6_ifindex = 0;
+            Some(ControlMessage::Ipv6PacketInfo(info))
+        }
+        _ => None,
+    };
+    sendmsg(socket.as_raw_fd(), &[IoSlice::new(response)], source.as_slice(), MsgFlags::empty(), client.as_ref())
+}

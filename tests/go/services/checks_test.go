@@ -1,0 +1,119 @@
+package services
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+func (s *scene) register(address string, words ...string) *process {
+	return s.start(append([]string{"register", "services/web", "a", address, "--check-interval=50ms"}, words...)...)
+}
+
+// after waits for a line of `register`, and checks how many instances are listed then.
+func (s *scene) after(p *process, line string, times int, instances int64) {
+	s.t.Helper()
+	p.says(line, times)
+	if got := s.count("services/"); got != instances {
+		s.t.Fatalf("%d instances after %q:\n%s", got, line, p.said.Text())
+	}
+}
+
+func TestAnInstanceFollowsItsHTTPCheck(t *testing.T) {
+	s := newScene(t)
+	var status atomic.Int32
+	status.Store(503)
+	web := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, request *http.Request) {
+		if request.RequestURI != "/health?deep=1" {
+			out.WriteHeader(404)
+		} else if code := status.Load(); code != 0 {
+			out.WriteHeader(int(code))
+		} else {
+			<-request.Context().Done()
+		}
+	}))
+	t.Cleanup(web.Close)
+
+	p := s.register("10.0.0.7:80", "--check-http="+web.URL+"/health?deep=1")
+	s.after(p, "status 503", 1, 0)
+	status.Store(200)
+	s.after(p, "registered", 1, 1)
+	status.Store(0)
+	s.after(p, "withdrawn", 1, 0)
+	p.says("no answer within 2s", 1)
+	status.Store(204)
+	s.after(p, "registered", 2, 1)
+
+	p.Process.Signal(syscall.SIGTERM)
+	p.endsWith(0, "")
+	s.after(p, "", 0, 0)
+}
+
+func TestAnInstanceWhosePortClosesIsWithdrawn(t *testing.T) {
+	s := newScene(t)
+	web := httptest.NewServer(nil)
+	p := s.register(web.Listener.Addr().String(), "--check-tcp")
+	s.after(p, "registered", 1, 1)
+	web.Close()
+	s.after(p, "withdrawn", 1, 0)
+}
+
+// The command is the service, so it starts before its check can pass. Its end is noticed while it is not listed, too.
+func TestACommandRunsWhileItsCheckFails(t *testing.T) {
+	s := newScene(t)
+	p := s.register("a:1", "--check-command=test -e up", "--", "sh", "-c", "touch up; until [ -e end ]; do sleep 0.05; done; exit 7")
+	s.after(p, "registered", 1, 1)
+	Must(t, os.Remove(s.path("up")))
+	s.after(p, "withdrawn", 1, 0)
+	s.write("end", "")
+	p.endsWith(7, "")
+}
+
+func TestOnlyFailuresInARowWithdraw(t *testing.T) {
+	s := newScene(t)
+	// Two runs of three fail, until the file `down` makes all of them fail.
+	p := s.register("a:1", "--check-failures=3", "--check-command=echo >> runs; [ ! -e down ] && [ $(($(wc -l < runs) % 3)) = 1 ]")
+	p.says("the check fails", 4)
+	s.after(p, "registered", 1, 1)
+	if strings.Contains(p.said.Text(), "withdrawn") {
+		t.Fatal(p.said.Text())
+	}
+	s.write("down", "")
+	s.after(p, "withdrawn", 1, 0)
+}
+
+func TestACheckThatHangsIsEnded(t *testing.T) {
+	s := newScene(t)
+	p := s.register("a:1", "--check-timeout=1s", "--check-command=sleep 600 & echo $! >> pids; wait")
+	s.after(p, "it did not end within 1s", 1, 0)
+	p.Process.Signal(syscall.SIGTERM)
+	p.endsWith(0, "")
+	first, _ := strconv.Atoi(strings.Fields(s.read("pids"))[0])
+	if stat, err := os.ReadFile("/proc/" + strconv.Itoa(first) + "/stat"); err == nil && !strings.Contains(string(stat), ") Z") {
+		t.Errorf("the check's child runs on: %s", stat)
+	}
+}
+
+func TestARefusedInstanceEndsItsCommand(t *testing.T) {
+	s := newScene(t, "--bcrypt-cost=4")
+	for _, line := range []string{"user add root:r", "user grant-role root root", "user add u:p", "auth enable"} {
+		s.run(0, "", strings.Fields(line)...)
+	}
+	s.register("a:1", "--user=u:p", "--check-command=true", "--", "sleep", "600").endsWith(1, "permission denied")
+}
+
+func TestWrongChecksAreRefused(t *testing.T) {
+	s := newScene(t)
+	for flag, text := range map[string]string{
+		"--check-tcp": "needs an address", "--check-http=a/health": "needs a URL", "--check-command= ": "is empty", "--ttl=5": "needs --check-tcp",
+	} {
+		s.register("no-port", flag).endsWith(128, text)
+	}
+}

@@ -1,0 +1,144 @@
+package services
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+func TestATemplateIsCheckedRenamedAndReloaded(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", `{{ keys.size }}{% for it in instances("app/web") %} {{ it.address }}{% endfor %}`+"\n")
+	s.write("out.cfg", "by hand")
+	Must(t, os.Chmod(s.path("out.cfg"), 0o640))
+	words := []string{"render", "app", "--template=t.j2", "--to=out.cfg", `--check=! grep bad "$RENDERED"`, "--reload=cat out.cfg >> reloads"}
+
+	p := s.start(words...)
+	p.says("undefined value", 1)
+	s.holds("out.cfg", "by hand")
+	s.run(1, "another process renders the same files", words...)
+
+	s.put("app/size", "1", "app/web/a", `{"Addr":"10.0.0.1:80"}`, "app2/size", "other")
+	s.awaitFile("reloads", "1 10.0.0.1:80\n")
+	s.put("app/unused", "x")
+	s.put("app/size", "bad")
+	p.says("--check refuses", 1)
+	s.holds("out.cfg", "1 10.0.0.1:80\n")
+
+	s.put("app/size", "2")
+	s.awaitFile("reloads", "1 10.0.0.1:80\n2 10.0.0.1:80\n")
+	if found, _ := os.Stat(s.path("out.cfg")); found.Mode() != 0o640 {
+		t.Errorf("the mode is %v", found.Mode())
+	}
+
+	p.Process.Signal(syscall.SIGTERM)
+	p.endsWith(0, "")
+	s.run(0, "", append(words, "--once")...)
+	s.holds("reloads", "1 10.0.0.1:80\n2 10.0.0.1:80\n")
+	s.run(0, "2 10.0.0.1:80\n", "render", "app/", "--template=t.j2", "--once")
+}
+
+func TestAReloadThatFailedOrWasKilledIsRepeated(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "1")
+	s.run(1, "--reload failed: exit status 1", "render", "app", "--to-folder=out", "--reload=false", "--once")
+
+	p := s.start("render", "app", "--to-folder=out", "--reload=echo reloading; sleep 600")
+	p.says("reloading", 1)
+	p.kill()
+
+	for range 2 {
+		s.run(0, "", "render", "app", "--to-folder=out", "--reload=echo done >> reloads", "--once")
+	}
+	s.holds("out/a", "1", "reloads", "done\n")
+}
+
+func TestAFolderHoldsOnlyItsKeysAndSparesOtherFiles(t *testing.T) {
+	s := newScene(t)
+	s.write("out/foreign", "mine")
+	s.write("out/same", "same")
+	s.write("out/shared/foreign", "mine")
+	s.write("outside/file", "mine")
+	Must(t, os.Symlink(s.path("outside"), s.path("out/link")))
+	Must(t, os.Symlink(s.path("outside/file"), s.path("out/file-link")))
+	once := func(code int, text string) {
+		t.Helper()
+		s.run(code, text, "render", "app", "--to-folder=out", "--once")
+	}
+
+	s.put("app/a", "\x00\xff", "app/d/e/f", "deep", "app/d/", "", "app/shared/x", "x", "app/same", "same")
+	once(0, "wrote")
+	s.holds("out/a", "\x00\xff", "out/d/e/f", "deep", "out/shared/x", "x")
+
+	for _, key := range []string{"../outside/file", "/" + s.path("outside/file"), "d/../../outside/file", "link/file", "link/new", "file-link", "foreign", "shared",
+		"a/b", "nul\x00", ".quorate-render-x/written", strings.Repeat("n", 256)} {
+		s.put("app/"+key, "theirs", "app/z", key)
+		once(1, "is skipped")
+		s.holds("outside/file", "mine", "outside/new", absent, "out/foreign", "mine", "out/z", key)
+		_, err := s.client.Delete(t.Context(), "app/"+key)
+		Must(t, err)
+	}
+
+	// A file becomes a folder, and a folder a file.
+	s.delete("app/a")
+	s.delete("app/d")
+	s.put("app/a/b", "below", "app/d", "flat")
+	once(0, "removed")
+	s.holds("out/a/b", "below", "out/d", "flat")
+
+	s.put("other/o", "o")
+	s.run(0, "", "render", "other", "--to-folder=out", "--once")
+	s.delete("app/")
+	once(0, "removed")
+	s.holds("out/d", absent, "out/shared/x", absent, "out/foreign", "mine", "out/same", "same", "out/shared/foreign", "mine", "out/o", "o")
+	if _, err := os.Stat(s.path("out/a")); err == nil {
+		t.Error("an empty folder stays")
+	}
+}
+
+func TestEveryRoundShowsOneRevision(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "0", "app/b", "0")
+	p := s.start("render", "app", "--to-folder=out", `--check=cmp "$RENDERED/a" "$RENDERED/b"`, "--reload=cmp out/a out/b")
+	last := ""
+	for number := 1; strings.Count(p.said.Text(), "out/b") < 5 && number < 100_000; number++ {
+		last = fmt.Sprint(number)
+		s.put("app/a", last, "app/b", last)
+	}
+	s.awaitFile("out/b", last)
+	if strings.Contains(p.said.Text(), "Error") {
+		t.Error(p.said.Text())
+	}
+}
+
+func TestRenderSurvivesOutagesAndCompactions(t *testing.T) {
+	s := newScene(t)
+	restart := func() {
+		s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+		s.server.AwaitReady()
+	}
+	s.put("app/a", "1", "app/gone", "1")
+	s.server.Kill()
+	p := s.start("render", "app", "--to-folder=out", "--command-timeout=100ms")
+	p.says("waiting", 1)
+	restart()
+	s.awaitFile("out/gone", "1")
+
+	// The process misses the changes, and they are compacted before it connects again.
+	p.Process.Signal(syscall.SIGSTOP)
+	s.server.Kill()
+	restart()
+	s.client = Client(t, s.server)
+	s.delete("app/gone")
+	s.put("app/a", "2")
+	_, err := s.client.Compact(t.Context(), s.put("other", ""))
+	Must(t, err)
+
+	p.Process.Signal(syscall.SIGCONT)
+	s.awaitFile("out/a", "2")
+	s.holds("out/gone", absent)
+}
