@@ -5,6 +5,11 @@
 /** A call was refused, and the message says why. */
 class Refused extends Error {}
 
+/**
+ * A parser turns the body of a response into a reply.
+ * @typedef {(response: Response) => Promise<unknown>} Parser
+ */
+
 const STRANGE_HOME =
   "The server at this page's address restarted or was replaced, and the page cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
 
@@ -39,12 +44,12 @@ function post(base, path, body, signal) {
  * @param {string} base
  * @param {Path} path
  * @param {Calls[Path]["request"]} body
+ * @param {Parser} parse
  * @returns {Promise<Calls[Path]["reply"]>}
  */
-async function ask(base, path, body) {
+async function ask(base, path, body, parse = response => response.json()) {
   const response = await post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS));
-  /** @type {Calls[Path]["reply"] & ErrorReply} */
-  const answer = await response.json();
+  const answer = /** @type {Calls[Path]["reply"] & ErrorReply} */ (await parse(response));
   if (!response.ok) throw new Refused(answer.message || response.statusText);
 
   checkHeader(answer.header);
@@ -72,13 +77,14 @@ async function askHome(path, body) {
  * @template {keyof Calls} Path
  * @param {Path} path
  * @param {Calls[Path]["request"]} body
+ * @param {Parser} [parse]
  */
-async function call(path, body) {
+async function call(path, body, parse) {
   let failure;
   for (const base of bases()) {
     try {
       await check(base);
-      const answer = await ask(base, path, body);
+      const answer = await ask(base, path, body, parse);
       failing.delete(base);
       answering = answer.header?.member_id || answering;
       return answer;

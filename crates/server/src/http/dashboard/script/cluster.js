@@ -130,6 +130,7 @@ function showCluster() {
 
   if (watch?.base !== undefined && failing.has(watch.base)) watch.connection?.abort();
   if (place.view === "leases") showLeases();
+  if (place.view === "services") refreshServices();
   if (place.view !== "keys") return;
   if (listing?.hasFailed) browse();
   followKey(revision);

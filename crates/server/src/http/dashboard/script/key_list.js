@@ -106,11 +106,7 @@ async function browse(takesFocus = false) {
   } catch (error) {
     if (turn !== browseTurn || needsLogin) return;
     listing.hasFailed = !(error instanceof Refused);
-    fill(
-      "keys",
-      [],
-      `${reason(error)}${/permission denied/.test(messageOf(error)) ? " Type a prefix that this user may read." : ""}`,
-    );
+    fill("keys", [], listingFailure(error));
     say("keys-note", "");
   }
 

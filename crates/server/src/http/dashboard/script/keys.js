@@ -9,8 +9,16 @@ let isLeaderless = false;
 /**
  * Reads a range of keys. Without a leader the read is serializable, so that a member answers from its own data.
  * @param {RangeRequest} body
+ * @param {Parser} [parse]
  */
-const range = body => call("/v3/kv/range", { ...body, serializable: isLeaderless });
+const range = (body, parse) => call("/v3/kv/range", { ...body, serializable: isLeaderless }, parse);
+
+/**
+ * Returns the text that tells the user why the keys below a prefix cannot be read.
+ * @param {unknown} error
+ */
+const listingFailure = error =>
+  `${reason(error)}${/permission denied/.test(messageOf(error)) ? " Type a prefix that this user may read." : ""}`;
 
 /**
  * Reads the newest version of a key.

@@ -9,6 +9,7 @@ function askLogin() {
   needsLogin = true;
 
   closeWatch();
+  clearServices();
   $("confirm").close();
   listing = chosen = undefined;
   browseTurn++;
@@ -32,7 +33,7 @@ function askLogin() {
   ]) {
     $(id).replaceChildren();
   }
-  for (const field of [$("prefix"), $("editor-name"), $("editor-value")]) field.value = "";
+  for (const field of [$("prefix"), $("under"), $("editor-name"), $("editor-value")]) field.value = "";
   for (const id of ["alarms", "warnings", "failure"]) say(id, "");
 
   $("logout").hidden = true;
@@ -69,7 +70,7 @@ $("login-form").onsubmit = async event => {
 };
 
 $("logout").onclick = () => {
-  go({ prefix: "", key: "" });
+  go({ prefix: "", key: "", under: "" });
   edits.clear();
   askLogin();
 };

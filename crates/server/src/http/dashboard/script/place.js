@@ -6,6 +6,7 @@
  * @property {"v2" | "v3"} api
  * @property {string} prefix
  * @property {string} key
+ * @property {string} under The page of services and locks reads the keys with this prefix.
  * @property {string} range This is a key of `RANGES`.
  */
 
@@ -13,7 +14,7 @@
  * This table maps each view to the ID of its element.
  * @type {Record<string, string>}
  */
-const VIEWS = { cluster: "cluster", keys: "keys-view", leases: "leases-view" };
+const VIEWS = { cluster: "cluster", keys: "keys-view", leases: "leases-view", services: "services-view" };
 
 /**
  * This table maps each time range of the charts, in minutes, to its label.
@@ -22,7 +23,7 @@ const VIEWS = { cluster: "cluster", keys: "keys-view", leases: "leases-view" };
 const RANGES = { 5: "5 min", 15: "15 min", 60: "1 h" };
 
 /** @type {Place} */
-const START = { view: "cluster", api: "v3", prefix: "", key: "", range: "15" };
+const START = { view: "cluster", api: "v3", prefix: "", key: "", under: "", range: "15" };
 
 let place = { ...START };
 

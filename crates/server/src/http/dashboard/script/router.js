@@ -37,6 +37,8 @@ function route() {
   drawCharts();
   if (needsLogin) return;
   if (place.view === "leases") showLeases();
+  if (place.view === "services") openServices();
+  else clearServices();
   if (place.view !== "keys") return;
 
   const isElsewhere = place.api !== before.api || place.prefix !== before.prefix;

@@ -57,7 +57,8 @@ interface KeyValue {
   key: Base64;
   value?: Base64;
   mod_revision: Int64;
-  /** The key in a DELETE event has no version. */
+  /** The key in a DELETE event has no create revision and no version. */
+  create_revision?: Int64;
   version?: Int64;
   lease?: Int64;
 }
@@ -162,6 +163,7 @@ interface Elements {
   more: HTMLButtonElement;
   prefix: HTMLInputElement;
   save: HTMLButtonElement;
+  under: HTMLInputElement;
 }
 
 type ElementOf<Id extends string> = Id extends keyof Elements ? Elements[Id] : HTMLElement;

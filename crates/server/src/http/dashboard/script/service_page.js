@@ -1,0 +1,117 @@
+// This file shows and refreshes the page of services and locks. The page only reads.
+
+/** The next refresh waits this long for each request of the last scan, so that large stores are read less often. */
+const REST_PER_REQUEST_MS = 400;
+const SERVICE_TABLES = ["instances", "claims"];
+
+/** Each new prefix or user increases this number, so that replies for an earlier one are dropped. */
+let scanTurn = 0;
+/** The next scan may begin at this time. It is infinite while a scan is in progress. */
+let nextScanAt = 0;
+
+/**
+ * Says which keys the scan left out.
+ * @param {Scan} scan
+ */
+function showGaps({ keys, skipped, large, isCut }) {
+  /** @type {Content[][]} */
+  const lines = [];
+  if (isCut) {
+    const last = keys.at(-1);
+    lines.push([
+      `The lists are cut. The page read ${counted(keys.length, "key")}`,
+      ...(last ? [", up to ", keyLink(last.key)] : []),
+      ". Type a longer prefix to see other keys.",
+    ]);
+  }
+  if (skipped.length) {
+    const links = skipped.flatMap(folder => [" ", folderLink(folder, folder)]);
+    lines.push(["The page skipped the rest of these large folders. Choose a folder to search it:", ...links]);
+  }
+  if (large.length) {
+    const links = large.flatMap(key => [" ", keyLink(key)]);
+    lines.push([`The page did not read ${counted(large.length, "large value")}:`, ...links]);
+  }
+
+  const parts = lines.flatMap((line, at) => (at ? ["\n", ...line] : line));
+  renew($("scan-gaps"), [...element("p", {}, ...parts).childNodes]);
+  $("scan-gaps").hidden = !parts.length;
+}
+
+/** @param {Scan} scan */
+function showScan(scan) {
+  const isPartial = scan.gaps.length > 0 || scan.large.length > 0;
+  const where = isPartial ? " among the keys that the page read" : scan.prefix ? " with this prefix" : "";
+
+  const services = servicesOf(scan);
+  const instances = groupedRows(
+    services,
+    service => service.instances.length,
+    (service, most) => serviceRows(scan, service, most),
+  );
+  fill("instances", instances.rows, `no services${where}`);
+  say("service-count", count(services.length) + cutNote(services.length, instances.listed));
+
+  const queues = queuesOf(scan);
+  const claims = groupedRows(
+    queues,
+    queue => queue.claims.length,
+    (queue, most) => queueRows(scan, queue, most),
+  );
+  fill("claims", claims.rows, `no locks or elections${where}`);
+  say("queue-count", count(queues.length) + cutNote(queues.length, claims.listed));
+
+  say("scan-revision", scan.revision ? `Revision ${count(scan.revision)}` : "");
+  showGaps(scan);
+}
+
+/** Empties the page, and drops the scan in progress. Both tables show the note. */
+function clearServices(note = "") {
+  scanTurn++;
+  nextScanAt = 0;
+  timesLeft.clear();
+
+  for (const id of SERVICE_TABLES) fill(id, [], note);
+  for (const id of ["service-count", "queue-count", "scan-revision", "scan-gaps"]) say(id, "");
+}
+
+/** Reads the keys again if a scan is due, and then the times of their leases. */
+async function refreshServices() {
+  if (performance.now() >= nextScanAt) {
+    const turn = scanTurn;
+    const began = performance.now();
+    nextScanAt = Infinity;
+
+    try {
+      const scan = await scanKeys(
+        typed(place.under),
+        stored => isClaim(stored) || addressOf(stored) !== undefined,
+        () => turn !== scanTurn,
+      );
+      if (turn !== scanTurn) return;
+      nextScanAt = began + scan.requests * REST_PER_REQUEST_MS;
+      showScan(scan);
+    } catch (error) {
+      // The last result goes too, because its holders may have changed.
+      if (turn === scanTurn) clearServices(listingFailure(error));
+      return;
+    }
+  }
+
+  for (const id of SERVICE_TABLES) showTimes(id);
+}
+
+/** Shows the page for the prefix of the current place. */
+function openServices() {
+  $("under").value = place.under;
+  clearServices("Reading keys.");
+  refreshServices();
+}
+
+$("scan").onsubmit = event => {
+  event.preventDefault();
+  if ($("under").value === place.under) openServices();
+  else go({ under: $("under").value });
+};
+
+for (const id of SERVICE_TABLES) $(id).closest(".scroll")?.addEventListener("scrollend", () => showTimes(id));

@@ -1,0 +1,147 @@
+// This file builds the rows of the two tables on the page of services and locks.
+
+const ROWS_MAX = 300;
+/** If a table has too many rows, each service or lock that it shows keeps at least this many. */
+const GROUP_ROWS_MIN = 3;
+const NAME_BYTES_MAX = 200;
+
+/**
+ * Returns the start of a name, address or proposal as text.
+ * @param {Uint8Array} bytes
+ */
+function shortened(bytes) {
+  // The cut must not split a character, or all other characters would appear as \xNN.
+  let end = NAME_BYTES_MAX;
+  while (end > NAME_BYTES_MAX - 3 && bytes[end] >> 6 === 2) end--;
+  return shown(bytes.slice(0, end)) + (bytes.length > end ? "…" : "");
+}
+
+/**
+ * Returns a link that narrows the page to a folder.
+ * @param {ByteString} folder
+ */
+const folderLink = (folder, text = folder.slice(0, -1) || folder) =>
+  element("a", { className: "bytes", href: linkTo({ under: shown(rawBytes(folder)) }) }, shortened(rawBytes(text)));
+
+/**
+ * Returns a link to a key on the keys page.
+ * @param {ByteString} key
+ */
+const keyLink = (key, text = key) =>
+  element("a", { className: "bytes", href: linkToKey(shown(rawBytes(key))) }, shortened(rawBytes(text || key)));
+
+/** @type {(number: number, noun: string) => string} */
+const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
+/**
+ * Returns the largest number of rows for each group with which all groups fit into a table.
+ * @param {number[]} sizes
+ */
+function rowsPerGroup(sizes) {
+  /** @param {number} most */
+  const total = most => sizes.reduce((sum, size) => sum + Math.min(size, most), 0);
+
+  let most = GROUP_ROWS_MIN;
+  while (most < ROWS_MAX && total(most + 1) <= ROWS_MAX) most++;
+  return most;
+}
+
+/**
+ * Returns the rows of as many groups as fit into a table, and the number of those groups.
+ * @template Group
+ * @param {Group[]} groups
+ * @param {(group: Group) => number} sizeOf
+ * @param {(group: Group, most: number) => HTMLTableRowElement[]} rowsOf
+ */
+function groupedRows(groups, sizeOf, rowsOf) {
+  const most = rowsPerGroup(groups.map(sizeOf));
+  /** @type {HTMLTableRowElement[]} */
+  const rows = [];
+  let listed = 0;
+
+  for (const group of groups) {
+    if (rows.length >= ROWS_MAX) break;
+    const own = rowsOf(group, most);
+    for (const made of own.slice(0, -1)) made.className = "continued";
+    rows.push(...own);
+    listed++;
+  }
+  return { rows, listed };
+}
+
+/** @type {(size: number, most: number) => string} */
+const cutNote = (size, most) => (size > most ? `, the first ${count(most)} shown` : "");
+
+/**
+ * @param {Scan} scan
+ * @param {Service} service
+ * @param {number} most
+ */
+function serviceRows(scan, { folder, instances }, most) {
+  const number = `${hasAllOf(scan, folder) ? "" : "at least "}${counted(instances.length, "instance")}`;
+  const name = [folderLink(folder), small(number + cutNote(instances.length, most)), "group"];
+
+  return instances
+    .slice(0, most)
+    .map(({ key, address, lease }, at) =>
+      row(
+        at ? "" : name,
+        keyLink(key, key.slice(folder.length)),
+        bytesText(shortened(utf8(address))),
+        lease ? element("code", {}, hex(lease)) : "",
+        timeCell(lease),
+      ),
+    );
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Verdict} verdict
+ * @param {Stored} claim
+ */
+function claimState(queue, { holds, doubt }, claim) {
+  /** @type {(text: string, tone: Tone) => HTMLElement} */
+  const pill = (text, tone) => element("span", { className: `pill ${tone}` }, text);
+  if (doubt) return pill("unknown", "warn");
+  if (!holds) return "participant";
+
+  const isShared = isReader(queue, claim);
+  if (queue.kind === "election") return holds(claim) ? pill("leader", "leader") : "waits";
+  if (queue.kind !== "read-write lock") return holds(claim) ? pill("holder", "good") : "waits";
+  return holds(claim) ? pill(isShared ? "reader" : "writer", "good") : `waits to ${isShared ? "read" : "write"}`;
+}
+
+/**
+ * @param {Scan} scan
+ * @param {Queue} queue
+ * @param {number} most
+ */
+function queueRows(scan, queue, most) {
+  const { kind, folder, claims } = queue;
+  const verdict = verdictOf(scan, queue);
+  const { holds, doubt, blocker, limit } = verdict;
+
+  const number = `${hasAllOf(scan, folder) ? "" : "at least "}${counted(claims.length, "client")}`;
+  /** @param {...Content} parts */
+  const warning = (...parts) => element("small", { className: "slow" }, ...parts);
+  const name = [
+    folderLink(folder),
+    small(`${kind}${limit ? ` (limit ${count(limit)})` : ""}, ${number}${cutNote(claims.length, most)}`),
+    ...(doubt ? [warning(doubt)] : []),
+    ...(blocker ? [warning("Blocked by the older key ", keyLink(blocker.key))] : []),
+    "group",
+  ];
+
+  return claims
+    .slice(0, most)
+    .map((claim, at) =>
+      row(
+        at ? "" : name,
+        claimState(queue, verdict, claim),
+        claim.value ? bytesText(shortened(rawBytes(claim.value))) : "",
+        [holds?.(claim) ? String(claim.created) : "", "number"],
+        keyLink(claim.key, hex(claim.lease)),
+        timeCell(claim.lease),
+      ),
+    );
+}
