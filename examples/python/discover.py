@@ -1,0 +1,18 @@
+"""Prints the name and address of each instance of a service."""
+
+import contextlib
+import json
+
+from common import call, run
+
+
+def main(service: str) -> None:
+    prefix = f"{service}/"
+    for value, metadata in call(lambda client: client.get_prefix(prefix)):
+        # Skip values that are not instances.
+        with contextlib.suppress(ValueError, KeyError, TypeError):
+            print(metadata["key"].decode().removeprefix(prefix), json.loads(value)["Addr"])
+
+
+if __name__ == "__main__":
+    run(main, "discover.py SERVICE")
