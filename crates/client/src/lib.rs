@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Begin with a [`Namespace`]: a client of the published crate [`etcd_client`] and a prefix. Whatever holds something does
-//! so by a [`Session`], which is lost here before the store can give what it held to another. See `docs/recipes.md` for
-//! what each recipe guarantees, what it cannot, and when to use which.
+//! so by a [`Session`], which is lost here before the store can give what it held to another. See `docs/rust-library.md`
+//! for what each recipe guarantees, what it cannot, and when to use which.
 
 #![warn(clippy::unwrap_used)]
 
