@@ -13,7 +13,8 @@ use crate::go::test_bin;
 use crate::run::{Suite, required, root, target_dir};
 
 /// One file of cases per client, each a process of its own: the clients' generated messages share their names.
-const PYTHON_SUITES: [&str; 8] = ["etcd3", "etcd3gw", "aetcd", "python_etcd", "patroni", "postgres", "tooz", "deploy"];
+const PYTHON_SUITES: [&str; 9] =
+    ["etcd3", "etcd3gw", "aetcd", "python_etcd", "patroni", "postgres", "tooz", "deploy", "recipes"];
 
 /// The oldest Python with what the tests use.
 const PYTHON_MINOR_MIN: u32 = 11;

@@ -72,7 +72,7 @@ const PARTS: [(&str, &[Tool]); 17] = [
     ("moments", &[command!("weed", "")]),
     ("node", &[command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
-    ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL]),
+    ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),
     ("tls", &[OPENSSL]),
     (
         "packages for users",
