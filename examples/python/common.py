@@ -47,6 +47,7 @@ def b64(data: str | bytes) -> str:
 
 
 def connect(endpoint: str, timeout: float | None) -> Etcd3Client:
+    """Pass keys and values to the client as bytes: it encodes str as Latin-1, and other clients use UTF-8."""
     url = urlsplit(endpoint if "://" in endpoint else f"http://{endpoint}")
     return Etcd3Client(url.hostname or "", url.port or 2379, url.scheme, timeout=timeout, api_path="/v3/")
 
@@ -144,7 +145,7 @@ class Lease:
         self._waiting_at = None
 
         key = f"{name}/{self.id:x}"
-        found = self.wait_for(lambda: call(lambda client: client.get(key, metadata=True)))
+        found = self.wait_for(lambda: call(lambda client: client.get(key.encode(), metadata=True)))
         if not found:
             raise Failure(f"{key} was deleted")
         return key, int(found[0][1]["create_revision"])

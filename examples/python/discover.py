@@ -8,10 +8,11 @@ from common import call, run
 
 def main(service: str) -> None:
     prefix = f"{service}/"
-    for value, metadata in call(lambda client: client.get_prefix(prefix)):
+    for value, metadata in call(lambda client: client.get_prefix(prefix.encode())):
         # Skip values that are not instances.
         with contextlib.suppress(ValueError, KeyError, TypeError):
-            print(metadata["key"].decode().removeprefix(prefix), json.loads(value)["Addr"])
+            if isinstance(address := json.loads(value)["Addr"], str):
+                print(metadata["key"].decode().removeprefix(prefix), address)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ from common import Failure, Lease, call, run
 def register(key: str, address: str) -> None:
     value = json.dumps({"Op": 0, "Addr": address, "Metadata": None})
     with Lease() as lease:
-        call(lambda client: client.put(key, value, lease.granted))
+        call(lambda client: client.put(key.encode(), value.encode(), lease.granted))
         print(f"registered {key}", flush=True)
         try:
             lease.sleep(math.inf)
