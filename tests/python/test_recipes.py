@@ -55,7 +55,7 @@ class Process:
 
     def lines(self):
         """Returns the complete lines of the output so far."""
-        return self.output.read_text().split("\n")[:-1]
+        return self.output.read_text(errors="replace").split("\n")[:-1]
 
     def await_line(self, line):
         eventually(f"{self.command} prints {line!r}", lambda: line in self.lines())
@@ -194,7 +194,7 @@ class Scene:
             if process.command[0] == str(self.go_program):
                 process.popen.kill()
             process.wait()
-            print(process.command, process.output.read_text(), process.errors.read_text(), sep="\n")
+            print(process.command, *process.lines(), process.errors.read_text(errors="replace"), sep="\n")
         print(self.server.log())
 
 
@@ -222,21 +222,22 @@ def scene(server, go_program, tmp_path):
 
 
 def test_every_language_finds_the_instances_of_the_others(scene):
+    """The name is not ASCII, because etcd3gw encodes text as Latin-1 and the other clients use UTF-8."""
     addresses = {language: f"10.0.0.{n}:80" for n, language in enumerate(sorted([*LANGUAGES, "ctl", "rust"]))}
     with socket.socket() as dead_member:
         dead_member.bind((scene.server.host, 0))
         endpoints = f"{scene.server.host}:{dead_member.getsockname()[1]},http://{scene.server.endpoint}"
         instances = {
-            language: scene.start(language, "register", "services/web", language, address, endpoints=endpoints)
+            language: scene.start(language, "register", "services/wéb", language, address, endpoints=endpoints)
             for language, address in addresses.items()
         }
-        eventually("all register", lambda: len(scene.keys("services/web/")) == len(addresses))
+        eventually("all register", lambda: len(scene.keys("services/wéb/")) == len(addresses))
         for language, address in addresses.items():
-            (kv,) = scene.keys(f"services/web/{language}")
+            (kv,) = scene.keys(f"services/wéb/{language}")
             assert json.loads(base64.b64decode(kv["value"])) == {"Op": 0, "Addr": address, "Metadata": None}
 
-        scene.put("services/web2/other", '{"Addr": "another service"}')
-        finders = {language: scene.start(language, "discover", "services/web") for language in addresses}
+        scene.put("services/wéb2/other", '{"Addr": "another service"}')
+        finders = {language: scene.start(language, "discover", "services/wéb") for language in addresses}
         finders.pop("rust").await_line("[" + " ".join(f"{name}={address}" for name, address in addresses.items()) + "]")
         for finder in finders.values():
             assert finder.wait() == 0
@@ -244,12 +245,19 @@ def test_every_language_finds_the_instances_of_the_others(scene):
 
         for language in LANGUAGES:
             instances[language].terminate()
-            assert not scene.keys(f"services/web/{language}")
+            assert not scene.keys(f"services/wéb/{language}")
+
+
+def test_values_that_are_not_instances_are_skipped(scene):
+    for name, value in {"a": "text", "b": "5", "c": "", "d": '{"Addr": null}', "e": '{"Addr": "h:1"}'}.items():
+        scene.put(f"services/mixed/{name}", value)
+    for finder in [scene.start(language, "discover", "services/mixed") for language in LANGUAGES]:
+        assert (finder.wait(), finder.lines()) == (0, ["e h:1"])
 
 
 @pytest.mark.parametrize("job", ["lock", "elect"])
 def test_one_process_has_the_turn_and_passes_it_on(scene, job):
-    name = f"my_app/{job}"
+    name = f"my_app/{job}-é"
     order = ["ctl", "rust", *LANGUAGES, "ctl"]
     queue = [scene.enqueue(language, job, name, FOREVER if job == "lock" else language) for language in order]
 
@@ -378,7 +386,8 @@ def test_followers_have_no_gap(scene, compacted):
     def await_changes():
         for language, follower in followers.items():
             seen = functools.partial(changes, language, follower, prefix)
-            eventually(f"{language} prints the changes", lambda seen=seen: len(seen()) >= len(expected))
+            # After 30 silent seconds a follower reads again, which would hide a watch that is stuck.
+            eventually(f"{language} prints the changes", lambda seen=seen: len(seen()) >= len(expected), limit=20)
             # The order within the difference after a compaction is not specified.
             arrange = collections.Counter if compacted else list
             assert arrange(seen()) == arrange(expected), language
