@@ -46,6 +46,15 @@ def b64(data: str | bytes) -> str:
     return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
 
 
+def text(encoded: str) -> str:
+    return base64.b64decode(encoded).decode(errors="replace")
+
+
+def key_range(prefix: str) -> dict[str, str]:
+    """Returns the JSON fields that select the keys with a prefix. UTF-8 text never contains the byte 0xff."""
+    return {"key": b64(prefix), "range_end": b64(prefix.encode() + b"\xff")}
+
+
 def connect(endpoint: str, timeout: float | None) -> Etcd3Client:
     """Pass keys and values to the client as bytes: it encodes str as Latin-1, and other clients use UTF-8."""
     url = urlsplit(endpoint if "://" in endpoint else f"http://{endpoint}")

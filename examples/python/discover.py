@@ -3,16 +3,18 @@
 import contextlib
 import json
 
-from common import call, run
+from common import call, key_range, run, text
 
 
 def main(service: str) -> None:
     prefix = f"{service}/"
-    for value, metadata in call(lambda client: client.get_prefix(prefix.encode())):
+    # etcd3gw's get_prefix() also returns other keys if the prefix is not ASCII.
+    reply = call(lambda client: client.post(client.get_url("kv/range"), json=key_range(prefix)))
+    for kv in reply.get("kvs", []):
         # Skip values that are not instances.
         with contextlib.suppress(ValueError, KeyError, TypeError):
-            if isinstance(address := json.loads(value)["Addr"], str):
-                print(metadata["key"].decode().removeprefix(prefix), address)
+            if isinstance(address := json.loads(text(kv["value"]))["Addr"], str):
+                print(text(kv["key"]).removeprefix(prefix), address)
 
 
 if __name__ == "__main__":

@@ -1,20 +1,15 @@
 """Prints the keys with a prefix, then each change, until the program is stopped."""
 
-import base64
 import contextlib
 import json
 import sys
 import time
 
-from common import Failure, b64, call, connect, endpoints, run
+from common import Failure, call, connect, endpoints, key_range, run, text
 from requests import RequestException
 
 # The revision of each key's last change. Keys and values are in base64, as the member sends them.
 known: dict[str, str] = {}
-
-
-def text(encoded: str) -> str:
-    return base64.b64decode(encoded).decode(errors="replace")
 
 
 # Replace the print calls of put and delete with your work.
@@ -64,8 +59,7 @@ def watch(keys: dict[str, str], start_revision: int) -> None:
 
 
 def main(prefix: str) -> None:
-    # UTF-8 text never contains the byte 0xff.
-    keys = {"key": b64(prefix), "range_end": b64(prefix.encode() + b"\xff")}
+    keys = key_range(prefix)
     while True:
         with contextlib.suppress(Failure, RequestException):
             revision = read(keys)
