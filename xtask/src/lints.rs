@@ -13,8 +13,10 @@ use crate::tools::LeftOut;
 const FUZZ: &str = "fuzz/.targets/Cargo.toml";
 
 /// The shell scripts that shellcheck reads.
-const SCRIPTS: &str =
-    "packaging/build packaging/check packaging/release packaging/debian/quorate.post* deploy/*/*.sh .ci/run lint/run";
+const SCRIPTS: &str = "packaging/build packaging/check packaging/release packaging/debian/quorate.post* deploy/*/*.sh examples/curl/*.sh .ci/run lint/run";
+
+/// The modules of our own Go code.
+const GO_MODULES: &str = "tests/go tests/kubernetes examples/go";
 
 /// Runs every check, also after one has failed.
 pub(crate) fn lints() -> Result<Total> {
@@ -26,7 +28,7 @@ pub(crate) fn lints() -> Result<Total> {
 
 fn formats() -> Result<Total> {
     // gofmt shows what it would change, and succeeds.
-    let gofmt = "gofmt -d tests; test -z \"$(gofmt -l tests)\"";
+    let gofmt = "gofmt -d tests examples; test -z \"$(gofmt -l tests examples)\"";
     Ok(check("fmt", cargo().args(["fmt", "--all", "--check"]))?
         .and(check("fmt of the rust client", rust_client("fmt").args(["--all", "--check"]))?)
         .and(check("fmt of the recipes", recipes_of_rust("fmt").arg("--check"))?)
@@ -49,11 +51,7 @@ fn rust() -> Result<Total> {
 
 fn others(left_out: &mut LeftOut) -> Result<Total> {
     let checks = [
-        (
-            "go vet",
-            "go -C tests/go vet -composites=false ./... && go -C tests/kubernetes vet -composites=false ./..."
-                .to_owned(),
-        ),
+        ("go vet", format!("for module in {GO_MODULES}; do go -C $module vet -composites=false ./... || exit; done")),
         ("scripts of shells", format!("shellcheck {SCRIPTS}")),
         ("JavaScript and Python", "lint/run".to_owned()),
         ("workflows", "actionlint".to_owned()),

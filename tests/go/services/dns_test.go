@@ -170,9 +170,8 @@ func TestWrongSettingsEndTheStart(t *testing.T) {
 	} {
 		server := NewServer(t, Programs(t).Server, "m0", flag)
 		server.Start("m0="+server.PeerURL, "new")
-		if code := server.AwaitExit(ReadyLimit); code == 0 {
-			t.Errorf("%s: exit code 0", flag)
+		if code := server.AwaitExit(ReadyLimit); code == 0 || !strings.Contains(strings.ToLower(server.LogText()), strings.ToLower(text)) {
+			t.Errorf("%s: exit code %d", flag, code)
 		}
-		server.AwaitLog(text)
 	}
 }
