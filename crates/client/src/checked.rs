@@ -164,8 +164,10 @@ impl Lister {
     }
 
     fn report(&self, listing: Listing) {
-        let listing = Ok(listing);
-        self.listing.send_if_modified(|old| std::mem::replace(old, listing.clone()) != listing);
+        let is_new = self.listing.borrow().as_ref().is_ok_and(|old| *old != listing);
+        if is_new {
+            drop(self.listing.send_replace(Ok(listing)));
+        }
     }
 }
 

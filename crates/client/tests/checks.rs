@@ -90,5 +90,5 @@ async fn only_failures_in_a_row_withdraw_an_instance(kind: Kind) {
     becomes(&mut registration, "Listed").await;
 
     last.store(runs.load(SeqCst) + 10, SeqCst);
-    assert_eq!(soon("the end", registration.changed()).await, Ok(Listing::Unhealthy("down".to_owned())));
+    assert_eq!(soon("the end", registration.changed()).await.unwrap(), Listing::Unhealthy("down".to_owned()));
 }

@@ -2,7 +2,7 @@
 //!
 //! Owns time, the queue, the members' machines, and the phases of a run: faults strike and clients ask, then everything
 //! is well and the cluster has to serve and to agree, then the judges look at all of it. What happens within a member
-//! is in [`member`], clients in [`clients`], watchers in [`watchers`], faults in [`faults`].
+//! is in `member`, clients in `clients`, watchers in `watchers`, faults in `faults`.
 //!
 //! Invariant: the order of events is decided by (time, number of insertion) alone, and every draw comes from generators
 //! grown from the seed, so that a seed gives one run.

@@ -1,7 +1,7 @@
 //! Read access to the store from any thread. A read never waits for consensus, and waits for the writer only while the
 //! writer holds the lock.
 //!
-//! Range requests are implemented in [`ranges`], and read-only transactions in `txns`.
+//! Range requests are implemented in [`scan`], and read-only transactions in `txns`.
 
 mod txns;
 pub mod upkeep;

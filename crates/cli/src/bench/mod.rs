@@ -5,13 +5,13 @@
 //! with its latency or as a failure with its status; and the same options make the same requests (the key and the kind
 //! of call number `n` depend on the seed and `n` alone), so two servers are compared on the same work.
 //!
-//! - [`arguments`]: the options and their checks, which end in types that cannot be wrong
-//! - [`schedule`]: when each call begins and when the run ends
-//! - [`payload`]: keys and values
-//! - [`caller`]: one client's calls, [`v2`] over the v2 API through [`exchange`]; [`fan_out`]: watchers of one prefix
-//! - [`answers`]: how they all wait for the server
-//! - [`run`]: one measured run; [`tally`] and [`histogram`]: what it counts; [`report`]: how that is printed
-//! - [`compare`]: the same work on two servers in turn; [`bulk`]: chores with much data; [`spread`]: their medians and ratios
+//! - `arguments`: the options and their checks, which end in types that cannot be wrong
+//! - `schedule`: when each call begins and when the run ends
+//! - `payload`: keys and values
+//! - `caller`: one client's calls, `v2` over the v2 API through `exchange`; `fan_out`: watchers of one prefix
+//! - `answers`: how they all wait for the server
+//! - `run`: one measured run; `tally` and `histogram`: what it counts; `report`: how that is printed
+//! - `compare`: the same work on two servers in turn; `bulk`: chores with much data; `spread`: their medians and ratios
 
 mod answers;
 mod arguments;

@@ -77,7 +77,7 @@ pub(super) fn print(text: &str) -> Result<(), Exit> {
 /// Shows a key in the form that `--output` asks for.
 ///
 /// # Errors
-/// As [`print`].
+/// As [`print()`].
 pub(super) fn key(reply: &KeyResponse, form: &str) -> Result<(), Exit> {
     let (document, empty) = (&reply.document, Value::Object(Map::new()));
     let action = text(document, "action");

@@ -1,6 +1,6 @@
 //! The services of the v3 API.
 //!
-//! [`call`] passes each call through the request layer. [`action`] validates the request and names the permission that
+//! [`call()`] passes each call through the request layer. [`action`] validates the request and names the permission that
 //! it needs, and [`dispatch`] chooses the handler. So a handler always receives a valid request and an
 //! [`Authorized`](crate::request::Authorized).
 

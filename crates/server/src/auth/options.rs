@@ -1,4 +1,4 @@
-//! What `--auth-token` says: the kind of tokens, and a JWT's settings. Reads no file; see [`super::jwt_key`].
+//! What `--auth-token` says: the kind of tokens, and a JWT's settings. Reads no file; see `super::jwt_key`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// `--auth-token`, with `--auth-token-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenOptions {
-    /// Tokens of this cluster's own make; see [`super::simple`].
+    /// Tokens of this cluster's own make; see `super::simple`.
     Simple {
         /// How long a token lives after it was issued or used.
         ttl: Duration,

@@ -92,7 +92,7 @@ impl Features {
         Ok(features)
     }
 
-    /// Whether a gate is open; `name` is one of [`FEATURE_GATES`].
+    /// Whether a gate is open; `name` is one of `FEATURE_GATES`.
     pub fn is_enabled(&self, name: &str) -> bool {
         self.all().any(|(gate, enabled)| gate.name == name && enabled)
     }

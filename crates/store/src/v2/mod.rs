@@ -1,7 +1,7 @@
 //! etcd's v2 tree: directories and files with an index of its own, and whoever waits for its changes.
 //!
 //! Owns the tree, the newest events and the watchers. Does not own the HTTP API (`server`), nor time: every change brings
-//! the times that it needs along, and what dies of old age is told by the leader ([`Tree::expire`]). Invariant: each
+//! the times that it needs along, and what dies of old age is told by the leader (`Tree::expire`). Invariant: each
 //! change that takes place raises the index by one and leaves exactly one event in the history.
 //!
 //! Paths are as etcd's own: "/1/…" for the keys of clients, "/2/…" for users and roles. Members' records ("/0/…") are kept
