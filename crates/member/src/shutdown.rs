@@ -1,4 +1,4 @@
-//! The end of the process: after a failure at once, after a signal in order.
+//! Ends the process: immediately after a fatal error, or gracefully after a signal.
 
 use quorate_go_compat::io_text;
 use quorate_telemetry::logging::FATAL;
@@ -11,12 +11,12 @@ pub fn die(what: &str, error: &dyn Display) -> ! {
     std::process::exit(1)
 }
 
-/// The value of a step without which the process cannot go on. If the step failed, see [`die`].
+/// Returns the value of a step that the process cannot run without. Calls [`die`] if the step failed.
 pub fn or_die<T>(result: Result<T, impl Display>, what: &str) -> T {
     result.unwrap_or_else(|error| die(what, &error))
 }
 
-/// Why something failed, with all its causes; the operating system's in the words that Go programs use.
+/// Formats an error with all its causes. Operating system errors are worded as in Go programs.
 pub fn reason(error: &anyhow::Error) -> String {
     let word = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {
         Some(failed) if failed.kind() == std::io::ErrorKind::ReadOnlyFilesystem && is_service() => {
@@ -28,7 +28,7 @@ pub fn reason(error: &anyhow::Error) -> String {
     error.chain().map(word).collect::<Vec<_>>().join(": ")
 }
 
-/// Whether systemd has started this process.
+/// Returns whether systemd started this process.
 fn is_service() -> bool {
     std::env::var_os("INVOCATION_ID").is_some()
 }
@@ -39,23 +39,23 @@ pub struct StopSignals {
     interrupt: Signal,
 }
 
-/// Signals that mean nothing to a Go program, and would end this one.
+/// Signals that a Go program ignores, but that would kill this process by default.
 const IGNORED: [i32; 6] = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGIO];
 
-/// From here on they do nothing. Needs a runtime.
+/// Makes the process ignore the signals that etcd ignores, such as SIGUSR1. Must be called in a Tokio runtime.
 pub fn pass_over_signals() -> std::io::Result<()> {
-    // A handler stays when its listener goes.
+    // Tokio keeps a signal handler installed after its listener is dropped.
     IGNORED.into_iter().try_for_each(|number| signal(SignalKind::from_raw(number)).map(drop))
 }
 
 impl StopSignals {
-    /// From here on they no longer kill the process, nor do those that etcd passes over.
+    /// Catches SIGTERM and SIGINT so that they do not kill the process, and ignores the signals that etcd ignores.
     pub fn listen() -> std::io::Result<Self> {
         pass_over_signals()?;
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next one; its name.
+    /// Waits for the next stop signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "terminated",

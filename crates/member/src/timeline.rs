@@ -1,40 +1,40 @@
-//! When commands were taken up and applied, so that a slow one can be told with where its time went.
+//! Records when commands were taken up by consensus and applied, to show where a slow command spent its time.
 //!
-//! Kept for all commands together, since nobody knows beforehand which will be slow: ids count up, so a mark says that all
-//! commands up to an id had come so far. Invariant: marks are bounded, and cost nothing for each command.
+//! Any command may turn out to be slow, so all are covered, but without a record for each. Command ids increase, so one
+//! *mark* says that all commands up to an id had reached a stage at a given time. The number of marks is bounded.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// What happens within this time of a mark belongs to it.
+/// Events within this time of a mark's start are merged into that mark.
 const GRAIN: Duration = Duration::from_millis(2);
-/// Marks of each kind: together they reach back for longer than a call may take.
+/// The most marks kept for each stage. They cover more time than a call may take.
 const MARKS_MAX: usize = 5_000;
 
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    /// Of this member's own commands.
+    /// The highest id among this member's own commands that the mark covers.
     last_id: u64,
     began: Instant,
     ended: Instant,
 }
 
-/// What is known of the newest commands of this member.
+/// The timing of this member's most recent commands.
 #[derive(Debug, Default)]
 pub struct Timeline {
     taken: Mutex<VecDeque<Mark>>,
     applied: Mutex<VecDeque<Mark>>,
 }
 
-/// How long a command was in each place; `None`: it did not get there, or has not left.
+/// The time that a command spent in each stage. `None` means that the command has not completed the stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// Until consensus took it up.
+    /// The time until consensus took up the command.
     pub queue: Option<Duration>,
-    /// On its way through the logs of a quorum, their disks included, until its turn came to be applied.
+    /// The time for replication to a quorum, including disk writes, until the command began to be applied.
     pub log: Option<Duration>,
-    /// With those that were applied together with it.
+    /// The time to apply the command and the other commands of its batch.
     pub apply: Option<Duration>,
 }
 
@@ -50,6 +50,7 @@ fn mark(marks: &Mutex<VecDeque<Mark>>, last_id: u64, began: Instant, ended: Inst
             return;
         }
     }
+
     if marks.len() >= MARKS_MAX {
         marks.pop_front();
     }
@@ -62,17 +63,17 @@ fn find(marks: &Mutex<VecDeque<Mark>>, id: u64) -> Option<Mark> {
 }
 
 impl Timeline {
-    /// Consensus took up all commands up to this one.
+    /// Records that consensus has taken up all commands up to `last_id`.
     pub fn taken(&self, last_id: u64, now: Instant) {
         mark(&self.taken, last_id, now, now);
     }
 
-    /// An entry whose last command is this one was applied.
+    /// Records that an entry was applied whose last command is `last_id`.
     pub fn applied(&self, last_id: u64, began: Instant, ended: Instant) {
         mark(&self.applied, last_id, began, ended);
     }
 
-    /// Where the time of a command went whose call began at `started`. 0 is no command.
+    /// Returns the time per stage of command `id`, whose call began at `started`. The id 0 means no command.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
         let Some(taken) = find(&self.taken, id).filter(|_| id > 0) else { return Stages::default() };
         let applied = find(&self.applied, id);

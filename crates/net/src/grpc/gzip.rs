@@ -1,6 +1,6 @@
-//! Messages compressed with gzip, the one encoding that etcd's server knows beside none.
+//! Decompresses gzip messages. gzip is the only compression that etcd's server supports.
 //!
-//! What a message unpacks to is bounded while it unpacks: a small one that would become a huge one costs its bound.
+//! The size limit is enforced during decompression, so a decompression bomb is stopped as soon as it exceeds the limit.
 
 use crate::grpc::status::{Code, Status};
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use std::io::{ErrorKind, Read};
 /// The name in `grpc-encoding`.
 pub(super) const NAME: &str = "gzip";
 
-/// Bytes set aside before it is known how large a message becomes.
+/// The initial capacity of the output buffer.
 const FIRST_BYTES: usize = 4 << 10;
 
-/// Unpacks a message.
+/// Decompresses a message. Fails if the result is longer than `bytes_max`.
 pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     let failed = |text: String| Status::new(Code::Internal, text);
     if message.is_empty() {
@@ -22,8 +22,9 @@ pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status
     if !message.starts_with(&[0x1f, 0x8b]) {
         return Err(failed("grpc: failed to decompress the message: gzip: invalid header".to_owned()));
     }
+
     let mut out = Vec::with_capacity(FIRST_BYTES.min(bytes_max));
-    // One byte more tells a message of the bound from a longer one.
+    // Read one extra byte to distinguish a message exactly at the limit from a longer one.
     let read = MultiGzDecoder::new(message).take(bytes_max as u64 + 1).read_to_end(&mut out);
     if out.len() > bytes_max {
         return Err(Status::new(
@@ -31,8 +32,9 @@ pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status
             format!("grpc: received message after decompression larger than max {bytes_max}"),
         ));
     }
+
     match read {
-        // Without spare room, since only the length is counted.
+        // Release the spare capacity, because memory accounting counts only the length.
         Ok(_) => Ok(Bytes::from(out.into_boxed_slice())),
         Err(error) => {
             let cause = match error.kind() {
@@ -84,7 +86,7 @@ mod tests {
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 0x55;
-            // The header's time and system are nobody's business.
+            // The decoder does not verify bytes 3 to 9 of the header (flags, time and operating system).
             if let Ok(message) = unpacked(&changed, 1000) {
                 assert!((3..10).contains(&at) && message == "some words that are packed", "changed at {at}");
             }

@@ -23,23 +23,23 @@ use std::task::{Context, Poll, ready};
 pub struct CallResponse {
     headers: HeaderMap,
     body: Incoming,
-    /// The head said already that all went well, and nothing follows.
+    /// Whether the headers already carried an OK status, so that no messages follow.
     is_over: bool,
 }
 
-/// What a connection that broke means to whoever waits for the rest.
+/// Returns the status of a call whose connection broke.
 fn lost(reason: &dyn std::error::Error) -> Status {
     Status::new(Code::Unavailable, format!("the connection to the server was lost: {reason}"))
 }
 
-/// How a call ended whose body came to its end.
+/// Returns the result of a call from the trailers at the end of its body. A missing status is an error.
 fn outcome(trailers: Option<&HeaderMap>) -> Result<(), Status> {
     let silent = || Err(Status::new(Code::Unavailable, "the server ended the call without a status"));
     trailers.and_then(Status::read).unwrap_or_else(silent)
 }
 
 impl CallResponse {
-    /// Looks at an answer's head; the error is the call's, if the head says it all.
+    /// Checks the headers of a response. Returns the call's error if they show that the call failed.
     pub fn new(response: Response<Incoming>) -> Result<Self, Status> {
         let (parts, body) = response.into_parts();
         let is_over = match Status::read(&parts.headers) {
@@ -47,6 +47,7 @@ impl CallResponse {
             Some(Ok(())) => true,
             None => false,
         };
+
         if parts.status != StatusCode::OK {
             let code = match parts.status {
                 StatusCode::UNAUTHORIZED => Code::Unauthenticated,
@@ -63,12 +64,12 @@ impl CallResponse {
         Ok(Self { headers: parts.headers, body, is_over })
     }
 
-    /// The only message of a unary call.
+    /// Returns the single message of a unary call.
     pub async fn only(self, bytes_max: usize) -> Result<Bytes, Status> {
         self.messages(bytes_max).only().await
     }
 
-    /// The messages of a stream, each no longer than `bytes_max`.
+    /// Returns the messages of a stream. Each may be at most `bytes_max` long.
     pub fn messages(self, bytes_max: usize) -> Messages {
         let encoding = self.headers.get("grpc-encoding").and_then(|value| value.to_str().ok());
         let encoding = encoding.filter(|name| *name != "identity").map(str::to_owned);
@@ -77,7 +78,7 @@ impl CallResponse {
         Messages { reader: MessageReader::new(tail, bytes_max, encoding), outcome, connection: None, partial: None }
     }
 
-    /// The bytes as they come, to be given on.
+    /// Returns the body in chunks as they arrive, for forwarding.
     pub fn chunks(self, bytes_max: usize) -> ChunkStream {
         if self.is_over {
             return Box::pin(stream::empty());
@@ -95,22 +96,22 @@ impl CallResponse {
     }
 }
 
-/// The messages of an answer.
+/// The messages of a response.
 pub struct Messages {
     reader: MessageReader<Tail>,
     outcome: Arc<Mutex<Option<Result<(), Status>>>>,
     connection: Option<Opened>,
-    /// Counts the message that is arriving.
+    /// Accounts for the memory of the message that is partly received.
     partial: Option<MemoryPermit>,
 }
 
 impl Messages {
-    /// Counts each message as an answer to this connection, from its first byte until it is dropped.
+    /// Charges the memory of each message to `connection`, from the message's first byte until it is dropped.
     pub fn count_for(&mut self, connection: Opened) {
         self.connection = Some(connection);
     }
 
-    /// The only message of a unary call.
+    /// Returns the single message of a unary call.
     pub async fn only(mut self) -> Result<Bytes, Status> {
         let message = self.next().await?;
         self.next().await?;
@@ -126,11 +127,11 @@ impl Messages {
         polled.map_ok(|message| connection.keep_answer(message))
     }
 
-    /// The next message; `None`: the call ended well.
+    /// Returns the next message, or `None` if the call ended successfully.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match poll_fn(|cx| self.poll_message(cx)).await {
             Some(Ok(message)) => Ok(Some(message)),
-            // A message that breaks off has its reason in how the call ended.
+            // If the call failed, its error explains a truncated message better than the reader's error does.
             Some(Err(status)) => match self.outcome.lock().take() {
                 Some(Err(reason)) => Err(reason),
                 _ => Err(status),
@@ -140,7 +141,7 @@ impl Messages {
     }
 }
 
-/// A body whose end is noted, however it ends.
+/// A body that records the call's result when the trailers arrive or the connection fails.
 struct Tail {
     body: Incoming,
     outcome: Arc<Mutex<Option<Result<(), Status>>>>,

@@ -33,8 +33,8 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Remaining times exist only in an imported folder on which no member has run, so they identify the member's
-        // first process.
+        // An import from etcd sets `remaining_s`, and the field is present only until a member has run on the data. So
+        // if it is set, this is the member's first start, and the member cannot have lost renewals in a restart.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }

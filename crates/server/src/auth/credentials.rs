@@ -1,22 +1,22 @@
-//! What a call brings along to tell who calls: a token in its metadata, a certificate on its connection.
+//! The credentials that identify a caller: a token in the call's metadata, or the connection's client certificate.
 
 use http::{HeaderMap, HeaderName};
 use std::fmt;
 use std::sync::Arc;
 
-/// Where etcd's clients put the token.
+/// The header in which etcd's clients send the token.
 static TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Where HTTP clients put it.
+/// The header in which HTTP clients send the token.
 static AUTHORIZATION: HeaderName = HeaderName::from_static("authorization");
 
-/// Present on what the JSON gateway passes on.
+/// A header that marks requests forwarded by the JSON gateway.
 const GATEWAY: &str = "grpcgateway-accept";
 
-/// In front of a token, or not.
+/// The optional prefix of a token.
 const BEARER: &[u8] = b"Bearer ";
 
-/// Of one call. Says nothing about whether it holds.
+/// The credentials of one call, which have yet to be authenticated.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     token: Option<Box<[u8]>>,
@@ -31,11 +31,11 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Takes a call's credentials. `common_name` is the verified client certificate's; it does not count for what a
-    /// gateway passes on, since that certificate is the gateway's. An empty one is a name that no user has. `None`: the call brings
-    /// nothing.
+    /// Extracts a call's credentials, or returns `None` if it has none. `common_name` comes from the verified client
+    /// certificate. It is ignored for requests that a gateway forwards, because the certificate is then the gateway's.
+    /// An empty common name counts as a name that matches no user.
     pub(crate) fn read(headers: &HeaderMap, common_name: Option<&Arc<str>>) -> Option<Box<Self>> {
-        // A header is a part of the connection's buffer, which a long call must not keep alive.
+        // Copy the token: the header points into the connection's buffer, which a long call must not keep alive.
         let token = headers.get(&TOKEN).or_else(|| headers.get(&AUTHORIZATION)).map(|token| token.as_bytes().into());
         let certified = common_name.filter(|_| !headers.contains_key(GATEWAY));
         if token.is_none() && certified.is_none() {
@@ -44,13 +44,13 @@ impl Credentials {
         Some(Box::new(Self { token, common_name: certified.cloned() }))
     }
 
-    /// The bare token.
+    /// Returns the token without the `Bearer ` prefix.
     pub(crate) fn token(&self) -> Option<&[u8]> {
         let token = self.token.as_deref()?;
         Some(token.strip_prefix(BEARER).unwrap_or(token))
     }
 
-    /// The name in the certificate; counts only without a token.
+    /// Returns the certificate's common name, which identifies the caller only if there is no token.
     pub(crate) fn common_name(&self) -> Option<&Arc<str>> {
         self.common_name.as_ref()
     }

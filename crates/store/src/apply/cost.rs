@@ -33,15 +33,16 @@ const OPERATION_WORK: u64 = 1 << 10;
 const SORT_FACTOR: u64 = 4;
 /// The factor for a put with `ignore_value`, which reads, verifies and writes the old value.
 const KEEP_FACTOR: u64 = 3;
-/// A transaction with more operations and comparisons gets an allowance even if each names one key.
+/// The most operations and comparisons that a transaction may have without needing an allowance.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The spare work in the first allowance. It covers keys that are added before the command is applied, such as those of
-/// other waiters for a lock.
+/// The extra work that the allowance of a write's first attempt permits. It covers keys that are added before the
+/// command is applied, such as the keys of other clients that wait for the same lock.
 const SPARE_WORK: u64 = 256 << 10;
-/// The base amount of spare stored bytes. The first allowance has none, and the second has four times this amount.
+/// Sets how many bytes a retried write may store beyond its estimate: 4 KiB on the first retry, 16 KiB on the second,
+/// and so on. The first attempt gets no extra bytes.
 const SPARE_STORED: u64 = 1 << 10;
-/// The most times that a write is proposed. The spare amounts grow fourfold with each attempt.
+/// The most times that a write is proposed. The allowance's extra work and bytes grow fourfold with each retry.
 pub const ATTEMPTS_MAX: u32 = 6;
 
 /// A callback that returns the value size to assume for a key that the caller may not read, and `None` for other keys.

@@ -1,14 +1,15 @@
-//! How many commands of which kind an entry held, for whoever measures.
+//! Counts the commands of a log entry by kind, for metrics.
 //!
-//! The names are etcd's, since they become labels that dashboards know; our own kinds have names of their own.
+//! The names become metric labels, so they match etcd's, which dashboards expect. Kinds that etcd lacks have their own
+//! names.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::command::Operation;
 
-/// The name of a kind, and whether an operation is of it.
+/// The name of a kind, and a function that checks whether an operation is of that kind.
 type Kind = (&'static str, fn(&Operation) -> bool);
 
-/// The kinds, by their number. The most frequent ones come first.
+/// All kinds, indexed by their number. The most frequent kinds come first.
 const ALL: [Kind; 23] = [
     ("Put", |operation| matches!(operation, Operation::Put(_))),
     ("DeleteRange", |operation| matches!(operation, Operation::DeleteRange(_))),
@@ -17,7 +18,7 @@ const ALL: [Kind; 23] = [
     ("LeaseGrant", |operation| matches!(operation, Operation::LeaseGrant(_))),
     ("LeaseRevoke", |operation| matches!(operation, Operation::LeaseRevoke(_) | Operation::LeaseExpire(_))),
     ("LeaseRenew", |operation| matches!(operation, Operation::LeaseRenew(_))),
-    // Only health checks list alarms in the log.
+    // Only health checks list alarms through the log, so listing does not count as `Alarm`.
     ("Alarm", |operation| matches!(operation, Operation::Alarm(alarm) if alarm.action() != AlarmAction::Get)),
     ("ClusterMemberAttrSet", |operation| matches!(operation, Operation::MemberPublish(_))),
     ("ClusterVersionSet", |operation| matches!(operation, Operation::ClusterVersionSet(_))),
@@ -33,13 +34,13 @@ const ALL: [Kind; 23] = [
     ("AuthRoleGrantPermission", |operation| matches!(operation, Operation::AuthRoleGrantPermission(_))),
     ("AuthRoleRevokePermission", |operation| matches!(operation, Operation::AuthRoleRevokePermission(_))),
     ("DowngradeInfoSet", |operation| matches!(operation, Operation::DowngradeSet(_))),
-    // Kinds that nobody measures apart.
+    // All operations without a label of their own.
     ("Other", |_| true),
 ];
 const COMPACTION: usize = 3;
 const OTHER: usize = ALL.len() - 1;
 
-/// Counts by kind and by whether it went well.
+/// The numbers of successful and failed commands of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OperationCounts {
     succeeded: [u32; ALL.len()],
@@ -47,7 +48,7 @@ pub struct OperationCounts {
 }
 
 impl OperationCounts {
-    /// How many kinds there are.
+    /// Number of kinds.
     pub const KINDS: usize = ALL.len();
 
     pub(crate) fn count(&mut self, operation: Option<&Operation>, succeeded: bool) {
@@ -56,12 +57,12 @@ impl OperationCounts {
         counts[kind.unwrap_or(OTHER)] += 1;
     }
 
-    /// Compactions that took effect.
+    /// Returns the number of successful compactions.
     pub fn compactions(&self) -> u32 {
         self.succeeded[COMPACTION]
     }
 
-    /// Adds another entry's.
+    /// Adds the counts of another entry.
     pub fn add(&mut self, other: &Self) {
         for kind in 0..Self::KINDS {
             self.succeeded[kind] += other.succeeded[kind];
@@ -69,19 +70,19 @@ impl OperationCounts {
         }
     }
 
-    /// All commands.
+    /// Returns the number of all commands.
     pub fn total(&self) -> u32 {
         self.succeeded.iter().chain(&self.failed).sum()
     }
 
-    /// Kinds that occur: number, name, how many went well and how many did not.
+    /// Returns the number, name, successes and failures of each kind that occurred.
     pub fn occurring(&self) -> impl Iterator<Item = (usize, &'static str, u32, u32)> + '_ {
         (0..Self::KINDS)
             .map(|kind| (kind, ALL[kind].0, self.succeeded[kind], self.failed[kind]))
             .filter(|(_, _, succeeded, failed)| succeeded + failed > 0)
     }
 
-    /// The name of a kind below [`Self::KINDS`].
+    /// Returns the name of a kind. `kind` must be less than [`Self::KINDS`].
     pub fn name(kind: usize) -> &'static str {
         ALL[kind].0
     }

@@ -1,21 +1,21 @@
-//! Sorting an answer as etcd does, down to the order of equal elements.
+//! Sorts a range response exactly as etcd does, including the order of equal elements.
 //!
-//! etcd sorts with Go's `sort.Sort`, which is not stable: what comes first of two keys with, say, the same version
-//! depends on the algorithm. Clients compare answers of different servers, so the same permutation is produced here.
-//! The algorithm is pattern-defeating quicksort (Orson Peters, arXiv:2106.05123) with the parameters that Go's
-//! documentation and behaviour show; `testdata/tie_order.txt` holds permutations that a Go program printed.
+//! etcd uses Go's `sort.Sort`, which is not stable: the order of two keys with, say, the same version depends on the
+//! algorithm. Clients compare the responses of different servers, so this module produces the same permutation. The
+//! algorithm is pattern-defeating quicksort (Orson Peters, arXiv:2106.05123) with the parameters that Go's
+//! documentation and behaviour show. `testdata/tie_order.txt` holds permutations that a Go program printed.
 
 use std::cmp::Ordering;
 
 /// Up to this many elements insertion sort is used.
 const INSERTION_MAX: usize = 12;
-/// From here on the pivot is a pseudo-median of nine.
+/// The minimum length of a slice whose pivot is a pseudo-median of nine elements.
 const NINTHER_MIN: usize = 50;
-/// Swaps while choosing a pivot that mean descending order.
+/// The number of swaps during pivot selection that indicates descending order.
 const SWAPS_MAX: usize = 4 * 3;
-/// Elements that a nearly sorted slice may have moved.
+/// The most misplaced elements that `repair` moves in a nearly sorted slice.
 const PARTIAL_STEPS_MAX: usize = 5;
-/// A slice shorter than this is not worth repairing.
+/// The minimum length of a slice in which `repair` moves elements.
 const PARTIAL_LENGTH_MIN: usize = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,7 +57,7 @@ impl<T> Sorter<'_, T> {
         }
     }
 
-    /// At one place after the other, swaps an element with the one before it, until two are in order.
+    /// Swaps the element at each of `places` with its predecessor, and stops at the first pair that is in order.
     fn swap_while_less(&mut self, places: impl Iterator<Item = usize>) {
         for place in places {
             if !self.less(place, place - 1) {
@@ -108,6 +108,7 @@ impl<T> Sorter<'_, T> {
             if limit == 0 {
                 return self.heap(from, to);
             }
+
             if !was_balanced {
                 self.break_patterns(from, to);
                 limit -= 1;
@@ -121,10 +122,12 @@ impl<T> Sorter<'_, T> {
             if was_balanced && was_partitioned && hint == Hint::Increasing && self.repair(from, to) {
                 return;
             }
+
             if from > 0 && !self.less(from - 1, pivot) {
                 from = self.partition_equal(from, to, pivot);
                 continue;
             }
+
             let (middle, already) = self.partition(from, to, pivot);
             was_partitioned = already;
             let (left, right) = (middle - from, to - middle);
@@ -141,20 +144,21 @@ impl<T> Sorter<'_, T> {
         }
     }
 
-    /// Moves what is less than the pivot before it; answers its place, and whether nothing had to move.
+    /// Moves the elements that are less than the pivot before it. Returns the pivot's index, and whether the slice was
+    /// already partitioned.
     fn partition(&mut self, from: usize, to: usize, pivot: usize) -> (usize, bool) {
         let (behind, has_moved) = self.split(from, to, pivot, |sorter, at| sorter.less(at, from));
         self.data.swap(behind - 1, from);
         (behind - 1, !has_moved)
     }
 
-    /// Splits into what equals the pivot and what is greater; answers where the latter begins.
+    /// Partitions into elements equal to the pivot and greater elements. Returns the index of the first greater one.
     fn partition_equal(&mut self, from: usize, to: usize, pivot: usize) -> usize {
         self.split(from, to, pivot, |sorter, at| !sorter.less(from, at)).0
     }
 
-    /// Moves the pivot to `from`, and the elements that go first right behind it. Answers where the others begin, and whether
-    /// any had to move.
+    /// Moves the pivot to `from`, followed by the elements that satisfy `goes_first`. Returns the index at which the
+    /// other elements start, and whether any elements were swapped.
     fn split(
         &mut self,
         from: usize,
@@ -179,7 +183,7 @@ impl<T> Sorter<'_, T> {
         }
     }
 
-    /// Sorts a slice that is nearly sorted; whether that was enough.
+    /// Tries to sort a nearly sorted slice by partial insertion sort. Returns whether the slice is sorted.
     fn repair(&mut self, from: usize, to: usize) -> bool {
         let mut at = from + 1;
         for _ in 0..PARTIAL_STEPS_MAX {
@@ -199,12 +203,13 @@ impl<T> Sorter<'_, T> {
         false
     }
 
-    /// Scatters three elements so that patterns that make partitions lopsided break. Seeded by the length alone.
+    /// Scatters three elements to break patterns that cause unbalanced partitions. The length is the only random seed.
     fn break_patterns(&mut self, from: usize, to: usize) {
         let length = to - from;
         if length < 8 {
             return;
         }
+
         let mut random = length as u64;
         let modulus = 1usize << (usize::BITS - length.leading_zeros());
         let middle = from + (length / 4) * 2;
@@ -259,7 +264,7 @@ impl<T> Sorter<'_, T> {
 mod tests {
     use super::*;
 
-    /// Each line: the keys to sort by; `|`; where each element of the sorted slice stood before (Go's `sort.Sort`).
+    /// Each line has the direction, the keys, a `|`, and the original index of each element after Go's `sort.Sort`.
     #[test]
     fn gives_the_permutations_of_go() {
         let script = include_str!("../../testdata/tie_order.txt");

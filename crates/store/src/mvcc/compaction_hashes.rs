@@ -1,14 +1,14 @@
-//! The hashes that compactions leave, for whoever compares members by them.
+//! Keeps the hashes that recent compactions computed, so that members can be compared at those revisions.
 
-/// Hashes of compactions that are kept, the newest revisions (etcd's number).
+/// Number of compaction hashes that are kept, as in etcd.
 const KEPT_MAX: usize = 10;
 
-/// HashKV's answer.
+/// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// CRC-32C over the history, as etcd computes it.
     pub hash: u32,
-    /// The compact revision; -1: never compacted.
+    /// The compact revision, or -1 if the store was never compacted.
     pub compact_revision: i64,
     /// The revision hashed.
     pub hash_revision: i64,
@@ -16,7 +16,7 @@ pub struct HashKv {
     pub revision: i64,
 }
 
-/// The newest hashes that compactions left, by revision.
+/// The hashes of the newest compactions, ordered by revision.
 #[derive(Debug, Default)]
 pub(crate) struct CompactionHashes(Vec<HashKv>);
 

@@ -1,12 +1,13 @@
-//! HashKV: etcd's own number over the history, so that two servers that lived through the same can be proven equal.
+//! Computes HashKV, etcd's hash of the history, with which two servers can be checked for equal data.
 //!
-//! CRC-32C over the bytes `key`, then, in revision order, each record's revision in etcd's 17- or 18-byte form and its
-//! encoded key-value. Records above the asked revision are left out; of those at or below the compact revision only what
-//! a compaction at the asked revision would keep counts (when that would keep anything at all), and a deletion exactly
-//! at the compact revision never does. The empty record that etcd's `--bump-revision` leaves counts like a key that exists.
+//! The hash is a CRC-32C over the bytes `key`, followed by each record in revision order: its revision in etcd's 17- or
+//! 18-byte form, and its encoded key-value. Records above the requested revision are left out. A record at or below the
+//! compact revision counts only if a compaction at the requested revision would keep it (unless that compaction would
+//! keep nothing at all). A deletion exactly at the compact revision never counts. The empty record that etcd's
+//! `--bump-revision` leaves counts like an existing key.
 //!
-//! Like etcd, every compaction hashes the history up to its revision before it forgets anything, and the newest ten of
-//! these hashes are what HashKV answers at those revisions: members compare them while they compact at different times.
+//! As in etcd, every compaction hashes the history up to its revision before it removes anything. HashKV returns the
+//! newest ten of these hashes for their revisions, so members can be compared although they compact at different times.
 
 use crate::error::Error;
 use crate::kv::encode::key_of;
@@ -18,42 +19,43 @@ use crate::storage::revlog::{Record, Records};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Records at or below the compact revision that are judged under one hold of the lock.
+/// Number of records at or below the compact revision that are checked during one hold of the lock.
 const RECORDS_PER_TURN: usize = 1_024;
-/// What looking at one key counts for in a step's budget, bytes.
+/// The bytes that visiting one key costs in a step's budget.
 const KEY_COST_BYTES: usize = 64;
-/// Bytes between two looks at whether compaction overtook the run.
+/// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
-/// How often HashKV begins again when compaction overtakes it.
+/// The most attempts that HashKV makes when concurrent compactions interrupt it.
 const RUNS_MAX: usize = 8;
 
-/// One hashing of the history, in pieces.
+/// One computation of the hash, which proceeds in steps.
 pub(crate) struct HashRun {
     scan: Records,
     sum: u32,
     /// The revision hashed.
     revision: i64,
-    /// The compact revision that counts.
+    /// The compact revision that the hash assumes.
     compact_revision: i64,
-    /// Of records at or below the compact revision those count that are visible here.
+    /// A record at or below the compact revision counts only if it is visible at this revision.
     reference: i64,
-    /// While it is not known whether a compaction at `revision` keeps anything.
+    /// The search that finds out whether a compaction at `revision` keeps anything, or `None` once that is known.
     search: Option<Search>,
     old: Vec<Record>,
-    /// The revision of etcd's empty record, until it is in the sum.
+    /// The revision of the empty record from `--bump-revision`, until that record has been hashed.
     bump_marker: Option<i64>,
 }
 
-/// Looks for something that a compaction keeps: a key that exists at its revision or, where `deletions` count, was
-/// deleted exactly there. Most keys may be dead, so it goes in steps.
+/// A search for any record that a compaction keeps: a key that exists at the compaction's revision or, if `deletions`
+/// is set, was deleted exactly at it. The search runs in steps, because most keys may be deleted.
 struct Search {
     deletions: bool,
-    /// The first key not looked at.
+    /// The key at which the next step starts.
     next: Bytes,
 }
 
 impl Search {
-    /// Looks at so many keys; `None`: it is not known yet. Later changes don't matter: they have higher revisions.
+    /// Checks up to `keys_max` keys. Returns whether the compaction keeps anything, or `None` if more steps are needed.
+    /// Writes between steps do not affect the result, because they have higher revisions.
     fn step(&mut self, state: &State, revision: i64, keys_max: usize) -> Option<bool> {
         let (mut left, mut any) = (keys_max.max(1), false);
         let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
@@ -74,10 +76,10 @@ impl Search {
 }
 
 impl HashRun {
-    /// Hashes up to `revision` as if the history were compacted at `compact_revision` last. `deletions`: whether a
-    /// compaction at `revision` keeps a deletion that happened exactly there.
+    /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`. `deletions` says
+    /// whether a compaction at `revision` keeps a deletion at exactly that revision.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
-        // What a compaction keeps matters only for records that an earlier one judged.
+        // The search is needed only if there was an earlier compaction and no kept record is known yet.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
@@ -93,7 +95,7 @@ impl HashRun {
         }
     }
 
-    /// Hashes on for about `bytes_max`; the sum at the end.
+    /// Hashes about `bytes_max` more bytes. Returns the hash once it is complete.
     pub(crate) fn step(&mut self, core: &Core, bytes_max: usize) -> Result<Option<u32>, Error> {
         if let Some(search) = &mut self.search {
             if let Some(keeps_any) = search.step(&core.state.read(), self.revision, bytes_max / KEY_COST_BYTES) {
@@ -102,6 +104,7 @@ impl HashRun {
             }
             return Ok(None);
         }
+
         let mut budget = bytes_max.max(1);
         while budget > 0 {
             let Some(record) = self.scan.next() else {
@@ -111,6 +114,7 @@ impl HashRun {
             if record.revision.main > self.revision {
                 return self.finish(core);
             }
+
             budget = budget.saturating_sub(record.key_value.len() + 64);
             if record.revision.main <= self.compact_revision {
                 self.old.push(record);
@@ -144,7 +148,7 @@ impl HashRun {
         self.sum = crc32c::crc32c_append(crc32c::crc32c_append(self.sum, &key[..length]), &record.key_value);
     }
 
-    /// Adds those of `old` that count.
+    /// Hashes the records in `old` that are visible at `reference`, and empties `old`.
     fn add_kept(&mut self, core: &Core) {
         if self.old.is_empty() {
             return;
@@ -152,7 +156,7 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // A deletion is kept by a compaction only exactly at its revision, and then left out.
+            // Deletions never count: a compaction keeps only those at its own revision, and the hash omits them.
             let kept = !record.deletion
                 && visible(state.index.get(key_of(&record.key_value)), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);
@@ -160,13 +164,14 @@ impl HashRun {
                 self.add(record);
             }
         }
+
         drop(state);
         self.old = old;
         self.old.clear();
     }
 }
 
-/// Answers HashKV. A negative revision hashes nothing, as in etcd. A run that compaction overtakes begins again.
+/// Serves HashKV. A negative revision hashes nothing, as in etcd. A concurrent compaction restarts the computation.
 pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
     for _ in 0..RUNS_MAX {
         if let Some(answer) = hash_once(core, asked)? {
@@ -176,7 +181,7 @@ pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
     Err(Error::Compacted)
 }
 
-/// `None`: overtaken by a compaction.
+/// Makes one attempt at HashKV. Returns `None` if a compaction happened in the meantime.
 fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
     let kept = core.compaction_hashes.lock().at(asked);
     let (mut run, revision, compact_revision, current) = {
@@ -194,6 +199,7 @@ fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
         let run = HashRun::new(&state, revision, state.compact_revision, false);
         (run, revision, state.compact_revision, state.revision)
     };
+
     loop {
         let sum = run.step(core, BYTES_PER_TURN)?;
         if compact_revision < core.state.read().compact_revision {

@@ -1,7 +1,7 @@
-//! Reading all stored records in the background, so that a bad block is found before somebody needs it.
+//! Scrubbing reads all stored records in the background, so that a bad block is found before a request needs it.
 //!
-//! Owns one pass. Knows no pace: whoever runs it decides how much a step reads. Invariant: what a pass finds is held
-//! against the store that it reads, never against one that was installed meanwhile.
+//! The caller sets the pace by choosing how much each step reads. Damage is reported only for the store on which the
+//! scrub began, never for a snapshot that was installed in the meantime.
 
 use crate::error::Error;
 use crate::mvcc::state::Core;
@@ -9,19 +9,19 @@ use crate::storage::revlog::{RECORD_OVERHEAD, Records};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// One pass over the records as they were at its beginning.
+/// One scan of the records that existed when the scan began.
 pub struct Scrub {
     core: Arc<Core>,
     scan: Records,
     installs: u64,
 }
 
-/// What a step came to.
+/// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// So many bytes were read and are whole; there is more.
+    /// The step read and verified this many bytes, and more may remain.
     Bytes(u64),
-    /// The pass is over, after so many bytes.
+    /// The scan is finished. Its last step read this many bytes.
     Ended(u64),
 }
 
@@ -32,8 +32,8 @@ impl Scrub {
         Self { core, scan, installs }
     }
 
-    /// Reads about `bytes_max` further bytes and verifies them. An error says that a record is broken or cannot be read;
-    /// the store knows it then, too ([`crate::reader::StoreReader::corrupt_reason`]), and the pass is over.
+    /// Reads and verifies about `bytes_max` more bytes. An error means that a record is damaged or unreadable. It ends
+    /// the scan and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         let mut bytes = 0;
         while bytes < bytes_max {

@@ -11,13 +11,13 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp,
 use quorate_proto::quoratepb::command::Operation;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The most bytes by which an upkeep write may grow an existing value.
+/// A put to an existing key counts as upkeep if it makes the key's record at most this many bytes larger.
 const GROWTH_BYTES_MAX: u64 = 256;
-/// The largest cost in bytes (see `put_bytes`) of an upkeep write that creates a key with a lease. Such a key is
-/// deleted when its lease ends.
+/// A put that creates a key with a lease counts as upkeep if it stores at most this many bytes (see `put_bytes`). Such
+/// a key is deleted when its lease ends.
 const LEASED_BYTES_MAX: u64 = 1024;
-/// The largest cost in bytes of an upkeep write that creates a key without a lease, such as the marker that Kubernetes
-/// writes before a compaction.
+/// A put that creates a key without a lease counts as upkeep if it stores at most this many bytes. An example is the
+/// marker that Kubernetes writes before a compaction.
 const MARK_BYTES_MAX: u64 = 320;
 
 impl StoreReader {

@@ -1,9 +1,10 @@
-//! Checkpoints: the store as it was after one entry, durable, so that a start need not apply the log again.
+//! A checkpoint is the durable state of the store after one log entry. A restart need not replay the log up to it.
 //!
-//! A checkpoint has three parts: it is begun (what it holds is fixed, and in the operating system's hands), written (which
-//! takes as long as the disk likes and needs nothing of the store), and ended (what only older ones named may be deleted).
-//! Commands may be applied all the while. Invariant: one is under way at a time, and a store is neither replaced nor closed
-//! before its end was told.
+//! A checkpoint has three phases. *Begin* fixes its contents and hands the records to the operating system. *Write*
+//! waits for the disk and needs no access to the store. *End* releases the files that only older checkpoints named.
+//! Commands may be applied in between.
+//!
+//! Only one checkpoint runs at a time, and the store must not be replaced or closed until that checkpoint has ended.
 
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
@@ -13,17 +14,17 @@ use crate::store::Store;
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use std::sync::Arc;
 
-/// A checkpoint that was begun. May be written on any thread.
+/// A checkpoint that has begun. Any thread may write it.
 pub struct CheckpointWriting {
     disk: Arc<dyn Disk>,
     folder: String,
     segments: Syncing,
-    /// Without its segments.
+    /// The checkpoint without its list of segments, which `write` fills in.
     checkpoint: Checkpoint,
 }
 
 impl CheckpointWriting {
-    /// Makes it durable; answers the applied index that it covers.
+    /// Makes the checkpoint durable. Returns the applied index that it covers.
     pub fn write(self) -> Result<u64, DiskError> {
         let checkpoint = Checkpoint { segments: self.segments.finish()?, ..self.checkpoint };
         replace_checkpoint(&*self.disk, &self.folder, &checkpoint)?;
@@ -32,7 +33,7 @@ impl CheckpointWriting {
 }
 
 impl Store {
-    /// Makes the store as it is durable; answers the applied index that it covers.
+    /// Runs all phases of a checkpoint of the current state. Returns the applied index that it covers.
     pub fn checkpoint(&mut self) -> Result<u64, DiskError> {
         let written = self.begin_checkpoint()?.write();
         let index = self.end_checkpoint(written)?;
@@ -40,14 +41,15 @@ impl Store {
         Ok(index)
     }
 
-    /// Begins a checkpoint of the store as it is.
+    /// Begins a checkpoint of the current state.
     ///
     /// # Panics
     ///
-    /// When one is under way, or an entry is applied in part.
+    /// Panics if another checkpoint is in progress, or if an entry is only partly applied.
     pub fn begin_checkpoint(&mut self) -> Result<CheckpointWriting, DiskError> {
         assert!(!self.is_checkpoint_under_way, "a checkpoint begins when the one before it has ended");
         assert!(!self.is_unfinished(), "a checkpoint covers whole entries");
+
         let segments = self.log.begin_sync()?;
         let checkpoint = self.checkpoint_of(Vec::new());
         self.is_checkpoint_under_way = true;
@@ -55,25 +57,26 @@ impl Store {
         Ok(CheckpointWriting { disk: self.disk.clone(), folder: self.home.folder(), segments, checkpoint })
     }
 
-    /// Takes what came of a checkpoint; the next steps of [`Store::maintain`] delete what it made superfluous. After an error
-    /// nothing more is written, since nobody knows what the disk holds.
+    /// Ends a checkpoint, given the result of writing it. The next steps of [`Store::maintain`] delete the obsolete
+    /// files. After an error the store writes nothing more, because the state of the disk is unknown.
     pub fn end_checkpoint(&mut self, written: Result<u64, DiskError>) -> Result<u64, DiskError> {
         self.is_checkpoint_under_way = false;
         if written.is_err() {
             self.log.fail();
             self.home.fail();
         }
+
         let index = written?;
         self.log.release_files();
         self.home.remove_leftovers()?;
         Ok(index)
     }
 
-    /// Deletes a file that no start needs any more; whether there was one.
+    /// Deletes one file that a restart does not need. Returns whether there was such a file.
     pub(crate) fn delete_file(&mut self) -> Result<bool, DiskError> {
         let deleted = self.log.delete_file()?;
         if deleted {
-            // It takes its space until nobody has it open.
+            // Replace the view, because a deleted file occupies disk space as long as it is open.
             let view = self.log.view();
             let before = std::mem::replace(&mut self.core.state.write().view, view);
             drop(before);
@@ -81,12 +84,12 @@ impl Store {
         Ok(deleted)
     }
 
-    /// Bytes of files that go with the next checkpoint.
+    /// Returns the size of the files that the next checkpoint makes obsolete.
     pub fn retired_bytes(&self) -> u64 {
         self.log.retired_bytes()
     }
 
-    /// The store as it is, its records in `segments`.
+    /// Builds a checkpoint of the current state, whose records are in `segments`.
     pub(crate) fn checkpoint_of(&self, segments: Vec<SegmentRef>) -> Checkpoint {
         let state = self.core.state.read();
         let mut checkpoint = Checkpoint {

@@ -1,12 +1,13 @@
-//! Putting single records right again: which ones are broken, what other members have of them, and whether it may be taken.
+//! Repairs single records: finds the damaged ones, serves records to other members, and verifies replacements.
 //!
-//! Owns the list of what is wanted. Asks nobody (`node`), and waits for nothing. Invariants: a record is taken only when it is
-//! byte for byte what stood in its place, as far as anybody can know; layouts of segments never matter between members,
-//! because a record is asked for by its revision and put where this member's index says.
+//! This module keeps the list of wanted records, and the `node` crate requests them from other members. A record is
+//! requested by revision and patched in at the location in this member's index, so members may have different segment
+//! layouts.
 //!
-//! What may be taken: its own checksum holds; its length, revision, key and all other fields that the index knows are those of the
-//! broken one; and either the broken one still carries the same checksum (or the same content under a broken checksum), or, where
-//! too much is broken to say, two members told the same.
+//! A replacement must be identical to the original, as far as that can be checked. Its checksum must be valid, and its
+//! length, revision, key and other fields must match the index. In addition, the damaged record must still have the
+//! same checksum or the same body. If both differ, two members must send the same replacement, unless the cluster has
+//! only one other member.
 
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
@@ -23,41 +24,42 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// Records that may be wanted at a time; a member that lacks more gets a whole store.
+/// The most records that are repaired individually. A member with more damaged records gets a snapshot.
 pub const WANTED_MAX: usize = 10_000;
-/// Records named in one request.
+/// The most records that one request names.
 pub const NAMES_MAX: usize = 64;
-/// Bytes of records in one answer; the first one may be longer.
+/// The most bytes of records in one reply. The first record may exceed this limit.
 const REPLY_BYTES_MAX: usize = 1 << 20;
-/// Keys looked at under one hold of the lock.
+/// Number of keys visited during one hold of the lock.
 const KEYS_PER_TURN: usize = 4_096;
-/// What a record has before its body: the checksum.
+/// The size of the checksum, which precedes a record's body.
 const CHECKSUM_BYTES: usize = 4;
 
-/// What looking through the damage came to.
+/// The result of examining the suspect segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Examined {
-    /// All that is alive can be read.
+    /// All live records are readable.
     Whole,
-    /// So many records are broken, which are wanted from other members.
+    /// This many records are damaged and must be fetched from other members.
     Wanted(usize),
-    /// More than [`WANTED_MAX`].
+    /// More than [`WANTED_MAX`] records are damaged.
     TooMany,
 }
 
-/// What a member's answer came to.
+/// The result of processing another member's reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
-    /// Records that are whole again.
+    /// Number of records that were repaired.
     pub records: u64,
-    /// Bytes of them.
+    /// Total size of the repaired records.
     pub bytes: u64,
-    /// Records that are still wanted.
+    /// Number of records that still need repair.
     pub left: usize,
 }
 
 impl StoreReader {
-    /// Looks through the segments in which something could not be read. Reads the disk, and all of the index in turns.
+    /// Finds the damaged live records in the segments that had a read error. Reads from disk, and walks the whole index
+    /// in batches.
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
         let suspects: BTreeSet<u32> = self.core.state.read().view.suspects().map(|segment| segment.id()).collect();
@@ -81,6 +83,7 @@ impl StoreReader {
                 });
                 state.view.clone()
             };
+
             for (key, version) in candidates {
                 if !is_whole(&view, &key, &version) {
                     wanted.insert((version.main, version.sub), Wanted { key, version, told: None });
@@ -89,14 +92,16 @@ impl StoreReader {
             if wanted.len() > WANTED_MAX {
                 return Examined::TooMany;
             }
+
             match resume {
                 Some(key) => range.start = key,
                 None => break,
             }
         }
+
         let mut damage = self.core.damage.lock();
         if self.core.installs.load(Acquire) != installs {
-            // It was another store.
+            // A snapshot has replaced the store that was examined.
             return Examined::Whole;
         }
         let view = self.core.state.read().view.clone();
@@ -104,6 +109,7 @@ impl StoreReader {
         for segment in suspects.difference(&broken).filter_map(|id| view.segment(*id)) {
             segment.condition().mark_examined();
         }
+
         let count = wanted.len();
         damage.wanted = wanted;
         drop(damage);
@@ -115,8 +121,8 @@ impl StoreReader {
         Examined::Whole
     }
 
-    /// Why this store is not whole, as far as anybody noticed, also who read the files as they are (for another member, for a
-    /// backup).
+    /// Returns the reason why the store is known to be damaged, if it is. This includes damage found while the raw
+    /// files were read for another member or for a backup.
     pub fn doubt(&self) -> Option<String> {
         if !self.core.corrupt.load(Acquire) {
             let state = self.core.state.read();
@@ -126,13 +132,13 @@ impl StoreReader {
         self.corrupt_reason()
     }
 
-    /// The first records that are wanted.
+    /// Returns the names of the first damaged records, as many as fit in one request.
     pub fn wanted(&self) -> Vec<RecordName> {
         let damage = self.core.damage.lock();
         damage.wanted.keys().take(NAMES_MAX).map(|&(main, sub)| RecordName { main, sub }).collect()
     }
 
-    /// What this member has of the records that another one wants. Reads the disk.
+    /// Returns this member's copies of the records that another member requests. Reads from disk.
     pub fn lend(&self, request: &RecordsRequest) -> RecordsReply {
         let mut reply = RecordsReply { format_version: FORMAT_VERSION, records: Vec::new() };
         let view = self.core.state.read().view.clone();
@@ -155,20 +161,21 @@ impl StoreReader {
         reply
     }
 
-    /// Takes what a member answered. From here on everybody reads the records as they were; the writer moves them into a new
-    /// file ([`crate::store::Store::renew`]).
+    /// Repairs records with the reply of member `from`. Readers see the repaired records at once, and the writer later
+    /// moves them into a new file ([`crate::store::Store::renew`]).
     pub fn repair_records(&self, from: u64, reply: RecordsReply) -> Repaired {
         let mut damage = self.core.damage.lock();
         let state = self.core.state.read();
         let others = state.members.iter().count().saturating_sub(1);
         let mut repaired = Repaired::default();
         let records = if reply.format_version == FORMAT_VERSION { reply.records } else { Vec::new() };
+
         for record in records {
             let Some(place) = position_of(&record) else { continue };
             let Some(wanted) = damage.wanted.get_mut(&place) else { continue };
             let location = wanted.version.location;
             if !state.index.get(&wanted.key).contains(&wanted.version) {
-                // Compaction forgot it meanwhile.
+                // A compaction has removed the record in the meantime.
                 damage.wanted.remove(&place);
                 continue;
             }
@@ -176,6 +183,7 @@ impl StoreReader {
             if !fits(&record, &wanted.key, &wanted.version) {
                 continue;
             }
+
             let proven = segment.read_raw(location).is_some_and(|broken| {
                 broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES]
                     || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
@@ -185,6 +193,7 @@ impl StoreReader {
                 wanted.told = Some((from, record));
                 continue;
             }
+
             repaired.records += 1;
             repaired.bytes += record.len() as u64;
             segment.condition().patch(location.offset, record);
@@ -193,6 +202,7 @@ impl StoreReader {
                 segment.condition().mark_examined();
             }
         }
+
         repaired.left = damage.wanted.len();
         drop(state);
         drop(damage);
@@ -203,7 +213,7 @@ impl StoreReader {
         repaired
     }
 
-    /// Whether a record was found broken that may be whole soon.
+    /// Returns whether the store has a damaged record that another member may be able to repair.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }
@@ -215,7 +225,7 @@ impl Core {
         self.corrupt.load(Acquire) && !self.quarantined.load(Acquire) && self.state.read().members.iter().count() > 1
     }
 
-    /// All that was found broken was looked at, and is read again.
+    /// Clears the corruption flag once all known damage is repaired, unless the store is quarantined.
     fn is_whole_again(&self) {
         let mut reason = self.corrupt_reason.lock();
         if !self.quarantined.load(Acquire) {
@@ -232,13 +242,13 @@ fn is_whole(view: &Arc<SegmentSet>, key: &[u8], version: &Version) -> bool {
     })
 }
 
-/// The position that a record claims, if it is whole.
+/// Returns the position (main and sub revision) of a record, if the record is intact.
 fn position_of(record: &[u8]) -> Option<RecordPosition> {
     let parts = decode(record).ok()?;
     Some((parts.revision.main, u32::try_from(parts.revision.sub).ok()?))
 }
 
-/// Whether a whole record is what the index says of a broken one.
+/// Returns whether a replacement record matches the index entry of the damaged record.
 fn fits(record: &[u8], key: &[u8], version: &Version) -> bool {
     let Ok(parts) = decode(record) else { return false };
     let Location { length, .. } = version.location;

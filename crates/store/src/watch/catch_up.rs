@@ -4,13 +4,13 @@
 //! Each turn has three phases:
 //!
 //! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
-//! - *Near*: watchers in the near queue get their next piece of history, first come, first served. This queue holds
+//! - *Near*: watchers in the *near queue* get their next piece of history, first come, first served. This queue holds
 //!   watchers that are only slightly behind, watchers that match many records, and watchers of single keys, whose
 //!   records are found through the key index.
-//! - *Far*: all other watchers share the *pass*, a single scan of the log from the lowest requested revision to the
-//!   newest. A watcher joins the pass at its own start revision and is in step when the pass ends. So a thousand
-//!   watchers cost one scan, however few records they match. If the pass is already beyond a watcher's revision, the
-//!   watcher waits for the next pass.
+//! - *Far*: all other watchers use the *shared scan* (`Pass`), a single scan of the log from the lowest requested
+//!   revision to the newest. A watcher joins the scan at its own start revision and has caught up when the scan ends.
+//!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
+//!   revision, the watcher waits for the next scan.
 //!
 //! After each turn, a watcher has been given all its events below the revision that its stage names.
 
@@ -35,11 +35,11 @@ const KEY_BYTES: usize = 128 << 10;
 const KEYS_BYTES: usize = 1 << 20;
 /// Number of events handed out during one hold of the lock. It is exceeded only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher is *dense* if it gets at least one in this many of the records that are read for it. A dense watcher stays
-/// in the near queue instead of waiting for the pass.
+/// A watcher is *dense* if it matches at least one in this many of the records that are read for it. A dense watcher
+/// stays in the near queue (served directly, in order of arrival) instead of waiting for the shared scan.
 const SPARSE: usize = 16;
 
-/// A copy of the state of a watcher in the near queue, for use without the registry's lock.
+/// A copy of the state of a watcher in the near queue (see the module's doc), for use without the registry's lock.
 struct Near {
     address: Address,
     turn: u64,
@@ -60,33 +60,34 @@ struct Sharer<'a> {
     given: usize,
 }
 
-/// The state of the pass, which is the scan of the log that far watchers share.
+/// The state of the scan of the log that is shared by the watchers that are far behind.
 #[derive(Default)]
 pub(super) struct Pass {
     /// The next revision to be read.
     at: i64,
-    /// Set if a read failed. All watchers must then leave the pass, and this value decides what happens to them.
+    /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
     fate: Option<Fate>,
 }
 
-/// The next action of the pass.
+/// The next action of the shared scan.
 enum Step {
     /// Read the revisions from `from` to `to`, inclusive.
     Read { from: i64, to: i64 },
-    /// Read nothing in this turn, because watchers are still joining or leaving the pass.
+    /// Read nothing in this turn, because watchers are still joining or leaving the shared scan.
     Wait,
-    /// Do nothing, because no watcher needs the pass.
+    /// Do nothing, because no watcher needs the shared scan.
     Rest,
 }
 
 /// What happens to watchers whose history cannot be read.
 #[derive(Clone, Copy)]
 enum Fate {
-    /// Watchers that need a revision below this compact revision end. The others retry.
+    /// The history was compacted at this revision. Watchers that need an older revision are cancelled, and the other
+    /// watchers retry.
     Compacted(i64),
     /// The watchers wait until the broken record is repaired.
     Stuck,
-    /// The watchers end.
+    /// The watchers are cancelled, because the store is damaged.
     Broken,
     /// The watchers retry.
     Again,
@@ -250,7 +251,7 @@ impl WatchHub {
         });
     }
 
-    /// Advances the pass by one piece of the log. Returns whether there may be more to do.
+    /// Advances the shared scan by one piece of the log. Returns whether there may be more to do.
     fn work_far(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
         let is_corrupt = || self.core.corrupt.load(Acquire);
         let (from, to) = match self.with_quietly(woken, |registry| registry.board(is_corrupt())) {
@@ -328,8 +329,8 @@ impl Registry {
         given
     }
 
-    /// Moves a watcher on from the near queue after it was given all events below `next`. The watcher is then in step,
-    /// or waits for its next piece.
+    /// Takes a watcher out of the near queue after it was given all events below revision `next`. If it has caught up,
+    /// it gets further events as they are published. Otherwise it is queued again for the history from `next` on.
     fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
         if !self.is_unchanged(near) {
             return;
@@ -353,10 +354,10 @@ impl Registry {
         }
     }
 
-    /// Adds the far watchers to the pass whose history starts in its next piece, and returns the next action of the
-    /// pass.
+    /// Adds waiting watchers to the shared scan if its next piece contains the first revision that they need. Returns
+    /// the scan's next action.
     fn board(&mut self, is_corrupt: bool) -> Step {
-        // After a failed read, the watchers leave the pass, one batch per turn.
+        // After a failed read, the watchers leave the shared scan, one batch per turn.
         if let Some(fate) = self.pass.fate {
             for _ in 0..BATCH {
                 let Some(address) = self.lists.passing.pop_first() else {
@@ -370,7 +371,7 @@ impl Registry {
             return Step::Wait;
         }
 
-        // A new pass starts at the lowest revision that a watcher needs.
+        // A new shared scan starts at the lowest revision that a watcher needs.
         if self.lists.passing.is_empty() {
             let Some(&(from, address)) = self.lists.far.first() else { return Step::Rest };
             if from > self.published {
@@ -388,7 +389,7 @@ impl Registry {
         }
 
         // At most one batch of watchers joins per turn. The read stops before the revision of the first watcher that is
-        // left waiting, so that the pass does not skip it.
+        // left waiting, so that the shared scan does not skip it.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();
@@ -402,7 +403,7 @@ impl Registry {
         if at <= to { Step::Read { from: at, to } } else { Step::Wait }
     }
 
-    /// Queues an event for all watchers on the pass that watch its key.
+    /// Queues an event for all watchers on the shared scan that watch its key.
     fn give_passing(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) {
         let mut takers = Vec::new();
         self.lists.passing.visit(&event.key(), &mut |address| takers.push(address));
@@ -411,7 +412,8 @@ impl Registry {
         }
     }
 
-    /// Advances the pass to revision `next`. At the end of the log, its watchers get in step, one batch per call.
+    /// Advances the shared scan to revision `next`. Once the scan is beyond the last published revision, its watchers
+    /// have caught up, and each call switches one batch of them to getting events as they are published.
     fn pass_on(&mut self, next: i64) {
         self.pass.at = next;
         if next <= self.published {

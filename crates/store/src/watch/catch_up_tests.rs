@@ -1,6 +1,6 @@
 //! A randomized test in which watchers start, fall behind, are cancelled and are overtaken by compactions, both with
-//! and without a keeper. Each watcher must get exactly its events from a list of all changes, once and in order. Every
-//! case prints its seed.
+//! and without a history reader. Each watcher must get exactly its events from a list of all changes, once and in
+//! order. Every case prints its seed.
 
 use super::tests::watching;
 use super::{Delivery, HistoryReader, StreamLimits, WatchHub, WatchSpec, WatchStream};
@@ -18,8 +18,8 @@ use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Number of revisions written before the first watcher starts. It exceeds `NEAR_REVISIONS`, so some watchers need the
-/// pass.
+/// Number of revisions written before the first watcher starts. It exceeds `NEAR_REVISIONS`, so some watchers are far
+/// enough behind to need the shared scan of the log.
 const REVISIONS_BEFORE: i64 = 9_000;
 const KEYS: u64 = 40;
 

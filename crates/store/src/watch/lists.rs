@@ -1,7 +1,7 @@
 //! The stages of a watcher, and the hub's lists of the watchers at each stage.
 //!
-//! A watcher is either in step or waits for history in one of several ways. It is always in the list that belongs to
-//! its [`Stage`], and in no other list.
+//! A watcher is either synced or waits for history in one of several ways. It is always in the list that belongs to its
+//! [`Stage`], and in no other list.
 
 use super::interests::{Address, Interests};
 use super::range_tree::RangeTree;
@@ -14,14 +14,14 @@ use std::collections::BTreeSet;
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     InStep,
-    /// The watcher was in step until an event found no room. It is still in the `in_step` list, until a sweep moves it.
+    /// The watcher was synced until an event found no room. It is still in the `in_step` list, until a sweep moves it.
     Fallen(i64),
-    /// The watcher waits in the near queue for its next piece of history. It watches a single key, is only slightly
-    /// behind, or matches many of the records that are read for it.
+    /// The watcher waits in the near queue, whose watchers get their next piece of history in order of arrival. It
+    /// watches a single key, is only slightly behind, or matches many of the records that are read for it.
     Near { from: i64, turn: u64 },
-    /// The watcher waits for the pass (the shared scan of the log) to start or to reach its revision.
+    /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
     Far(i64),
-    /// The watcher gets its events from the pass.
+    /// The watcher gets its events from the shared scan.
     Passing,
     /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
     Parked { from: i64, turn: u64 },
@@ -42,12 +42,12 @@ impl Stage {
 #[derive(Default)]
 pub(super) struct Lists {
     pub(super) in_step: Interests,
-    /// Watchers in the near queue, ordered by turn.
+    /// Watchers at `Stage::Near`, in order of arrival.
     pub(super) near: BTreeSet<(u64, Address)>,
-    /// Watchers that wait for the pass, ordered by the next revision that they need.
+    /// Watchers that wait for the shared scan, ordered by the next revision that they need.
     pub(super) far: BTreeSet<(i64, Address)>,
     pub(super) stuck: BTreeSet<Address>,
-    /// Watchers on the pass over the log.
+    /// Watchers that get their events from the shared scan of the log.
     pub(super) passing: RangeTree,
 }
 

@@ -1,16 +1,16 @@
 //! The watch hub delivers every change to every watcher of its key: exactly once, in revision order, and with all
 //! events of a transaction together.
 //!
-//! A watcher is either *in step* or *behind* (etcd says synced and unsynced). For a watcher that is in step, the hub
-//! puts each event into the queue of the watcher's stream as the change is applied. A watcher that is behind needs the
+//! A watcher is either *synced* (`Stage::InStep`) or *behind* (etcd says unsynced). For a synced watcher, the hub puts
+//! each event into the queue of the watcher's stream as the change is applied. A watcher that is behind needs the
 //! history from some revision on, which `catch_up` reads from the revision log for many watchers at once.
 //!
 //! A watcher with a start revision in the past begins behind. A watcher also falls behind when its stream's queue is
-//! full, so a slow client costs a bounded queue and does not delay other clients. A watcher is in step again once it
-//! has been given all the history that it missed.
+//! full, so a slow client costs a bounded queue and does not delay other clients. A watcher is synced again once it has
+//! been given all the history that it missed.
 //!
 //! The central invariant is that every event up to `Registry::published` has been delivered or queued for each watcher
-//! of its key that is in step.
+//! of its key that is synced.
 
 mod budget;
 mod catch_up;
@@ -42,7 +42,7 @@ use registry::Registry;
 use std::sync::{Arc, Weak};
 pub use stream::WatchStream;
 
-/// A callback that notifies a stream's task or the keeper's thread that it has work to do.
+/// A callback that notifies a stream's task or the history reader's thread that it has work to do.
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// The hub at which watch streams and their watchers register. It is cheap to clone.
@@ -163,9 +163,9 @@ impl WatchHub {
         Self { core, shared: Arc::new(shared) }
     }
 
-    /// Returns a keeper, on which the caller runs [`HistoryReader::work`] in a dedicated thread. The hub invokes `call`, from
-    /// any thread, when there is work; `call` must not block. Without a keeper, each stream reads the history that it
-    /// needs when it is asked for events.
+    /// Returns a history reader, on which the caller runs [`HistoryReader::work`] in a dedicated thread. The hub
+    /// invokes `call`, from any thread, when there is work; `call` must not block. Without a history reader, each
+    /// stream reads the history that it needs when it is asked for events.
     pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> HistoryReader {
         self.shared.registry.lock().keeper = Some(call);
         HistoryReader { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }

@@ -3,6 +3,10 @@
 //! Everything here runs under the hub's single lock, so no operation may take long. Work on many watchers is done in
 //! batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. History is read in
 //! [`super::catch_up`], outside the lock.
+//!
+//! A *synced* watcher (`Stage::InStep`) gets events as they are published. A watcher that is behind waits for history,
+//! either in the *near queue*, whose watchers are served in order of arrival, or for a scan of the log that the
+//! watchers far behind share.
 
 use super::budget::{Budget, RevisionSize};
 use super::catch_up::Pass;
@@ -18,7 +22,8 @@ use std::sync::Arc;
 
 /// Number of watchers processed during one hold of the lock, which takes at most about a millisecond.
 pub(super) const BATCH: usize = 1_024;
-/// A watcher that is behind by fewer revisions than this enters the near queue instead of waiting for the pass.
+/// A watcher that is behind by fewer revisions than this enters the near queue, where it is served directly instead of
+/// waiting for the shared scan of the log.
 const NEAR_REVISIONS: i64 = 4_096;
 /// Maximum number of parked watchers that resume each time their stream takes from its queue.
 const UNPARKED: usize = 256;
@@ -43,7 +48,7 @@ pub(super) struct Watcher {
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
-    /// The published revision when the watcher last got in step. Once its queued items are sent, the watcher has all
+    /// The published revision when the watcher last caught up. Once its queued items are sent, the watcher has all
     /// events up to this revision, which may be later than its last event.
     pub(super) reached: i64,
     /// Whether an event was sent to the watcher in the current progress interval.
@@ -75,9 +80,10 @@ pub(super) struct Registry {
     next_generation: u64,
     next_turn: u64,
     pub(super) pass: Pass,
-    /// The callback that wakes the keeper, if there is a keeper.
+    /// The callback that wakes the history reader, the thread that reads past events for watchers that are behind.
+    /// `None` if there is no such thread, in which case each stream reads its own history.
     pub(super) keeper: Option<Wake>,
-    /// Whether the keeper was woken since it began its last turn.
+    /// Whether the history reader was woken since it began its last turn.
     pub(super) is_keeper_called: bool,
     /// Wake callbacks to call after the lock is released.
     pub(super) woken: Vec<Wake>,
@@ -127,7 +133,8 @@ impl Registry {
         }
     }
 
-    /// Wakes the keeper. If there is no keeper, wakes `stream`, which does the work when it is next asked for events.
+    /// Wakes the history reader. If there is no history reader, wakes `stream`, which does the work when it is next
+    /// asked for events.
     fn call_keeper(&mut self, stream: u64) {
         if let Some(keeper) = &self.keeper {
             if !std::mem::replace(&mut self.is_keeper_called, true) {
@@ -259,7 +266,7 @@ impl Registry {
         self.next_turn
     }
 
-    /// Puts a watcher in step after it has caught up, so that it gets further events as they are published.
+    /// Switches a watcher that has caught up to getting events as they are published.
     pub(super) fn join(&mut self, address: Address) {
         self.set_stage(address, Stage::InStep);
         let published = self.published;
@@ -294,7 +301,7 @@ impl Registry {
         stream.discard(queued);
     }
 
-    /// Queues the events up to `revision` for all watchers that are in step. If `events` is `None`, these watchers read
+    /// Queues the events up to `revision` for all watchers that are synced. If `events` is `None`, these watchers read
     /// the changes from history instead.
     pub(super) fn publish(&mut self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         match events {
@@ -309,7 +316,7 @@ impl Registry {
                     }
                 });
 
-                // The keeper's sweep checks for stale queues. No stream has the id 0.
+                // The history reader's sweep checks for stale queues. No stream has the id 0.
                 if self.budget.is_check_due() {
                     self.call_keeper(0);
                 }
@@ -320,7 +327,7 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    /// Queues one event for the watchers of its key that are in step. Returns the number of visits that were wasted on
+    /// Queues one event for the watchers of its key that are synced. Returns the number of visits that were wasted on
     /// watchers that have fallen behind or whose stream is closed.
     fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
@@ -359,7 +366,7 @@ impl Registry {
         self.sweep_closed(usize::MAX);
     }
 
-    /// Advances to `revision` without publishing events. The watchers that were in step read the skipped revisions from
+    /// Advances to `revision` without publishing events. The watchers that were synced read the skipped revisions from
     /// history.
     fn leave_behind(&mut self, revision: i64) {
         let missed = self.published + 1;
@@ -454,7 +461,7 @@ impl Registry {
         left
     }
 
-    /// Queues a progress notification for each `progress_notify` watcher of a stream that is in step and was sent no
+    /// Queues a progress notification for each `progress_notify` watcher of a stream that is synced and was sent no
     /// event during the last interval. One call checks [`BATCH`] watchers with ids above `after`. Returns the `after`
     /// for the next call, or `None` when all are checked.
     pub(super) fn interval_passed(&mut self, stream_id: u64, after: Option<i64>) -> Option<i64> {
@@ -487,7 +494,7 @@ impl Registry {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
                 // The watcher enters the near queue directly. Otherwise a watcher that often fills the queue would have
-                // to wait for the pass each time.
+                // to wait for the shared scan each time.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.call_keeper(stream_id);
             }

@@ -45,7 +45,8 @@ struct Taking {
     watchers: BTreeMap<i64, Taken>,
     /// The revision for the reply to a progress request. It is set only if all watchers have all events up to it.
     progress: Option<i64>,
-    /// Whether the stream must read history itself, because some of its watchers wait for it and there is no keeper.
+    /// Whether the stream must read history itself, because some of its watchers wait for it and there is no history
+    /// reader.
     must_work: bool,
 }
 
@@ -91,8 +92,8 @@ impl WatchStream {
         })
     }
 
-    /// Notifies the stream that the progress interval has passed. Each `progress_notify` watcher that is in step and
-    /// was sent no event since the last call gets a [`Delivery::WatcherProgress`].
+    /// Notifies the stream that the progress interval has passed. Each `progress_notify` watcher that is synced and was
+    /// sent no event since the last call gets a [`Delivery::WatcherProgress`].
     pub fn interval_passed(&self) {
         let mut after = None;
         loop {
@@ -106,7 +107,8 @@ impl WatchStream {
     /// Returns the next deliveries, up to about `bytes_max` bytes, without splitting a revision. If the result is
     /// empty, the caller should wait for the stream's `wake` callback.
     ///
-    /// This call reads previous values from disk. It also reads history if the hub has no keeper ([`WatchHub::keep`]).
+    /// This call reads previous values from disk. It also reads history if the hub has no history reader
+    /// ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
         self.next_with_large(bytes_max, &|_| false).1
     }

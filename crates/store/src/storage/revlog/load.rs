@@ -1,8 +1,8 @@
-//! What start-up reads of a segment: of a sealed one its footer, of the one that may still grow all records.
+//! Loads segment files at start-up. For a sealed segment only the footer is read, and a damaged footer is rebuilt from
+//! the records. For the active segment, which may still grow, all records are read.
 //!
-//! Owns how a file becomes a `Segment` again, and the repair of a footer. Does not own the log that the segments make.
-//! Invariant: everything told was verified; records are told in strictly rising revision order; a file that lacks
-//! anything that the checkpoint covers is an error, never a shorter log.
+//! Records are verified and then reported in strictly increasing revision order. If a file lacks any data that the
+//! checkpoint covers, loading fails instead of yielding a shorter log.
 
 use super::contents::Contents;
 use super::dead::DeadRecords;
@@ -19,13 +19,13 @@ use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-/// Of records that are whole, and yet not those that the checkpoint means.
+/// The error text for records that are intact but differ from those that the checkpoint describes.
 pub(super) const OTHER_RECORDS: &str = "the end of other records than the checkpoint names";
 
-/// Is told records, in revision order over all segments.
+/// A callback that receives the records of all segments in revision order.
 type Tell<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;
 
-/// A log of which some segments are read.
+/// A log that is being loaded, one segment at a time.
 pub(crate) struct Opening {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: String,
@@ -38,14 +38,14 @@ pub(crate) struct Opening {
     pub(super) growing: Option<(Arc<Segment>, FooterBuilder)>,
 }
 
-/// A footer whose checksum is right.
+/// A footer with a valid checksum.
 pub(crate) struct Footer {
     pub(crate) records_end: u32,
     pub(crate) entries: Vec<u8>,
     pub(crate) count: u32,
 }
 
-/// Reads the footer that the segment's bytes end in; `None` when it is broken.
+/// Reads the footer at the end of a segment. Returns `None` if the footer is damaged.
 pub(crate) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError> {
     let length = segment.written();
     let Some(trailer_offset) = length.checked_sub(TRAILER_BYTES as u64).filter(|&at| at >= HEADER_BYTES.into()) else {
@@ -56,12 +56,14 @@ pub(crate) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError
     if trailer.footer_offset < HEADER_BYTES || footer_end != trailer_offset {
         return Ok(None);
     }
+
     let entries = segment.read(trailer.footer_offset.into(), trailer.footer_length as usize)?;
     let is_sound = crc32c::crc32c(&entries) == trailer.footer_checksum;
     Ok(is_sound.then_some(Footer { records_end: trailer.footer_offset, entries, count: trailer.entries }))
 }
 
-/// A file of a log that cannot be read as a whole, for what can be read of it; `None`: nothing.
+/// Opens one segment of a log that failed to load, so that its intact records can be read. Returns `None` if the
+/// segment cannot be opened.
 pub(super) fn open_broken(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
     let segment = Segment::open(disk, folder, reference.id, reference.length).ok()?;
     let footer = if reference.sealed { read_footer(&segment).ok()? } else { None };
@@ -72,7 +74,7 @@ pub(super) fn open_broken(disk: &dyn Disk, folder: &str, reference: &SegmentRef)
 }
 
 impl Opening {
-    /// Nothing is read yet.
+    /// Creates a log with no segments loaded.
     pub(crate) fn new(disk: Arc<dyn Disk>, folder: &str) -> Self {
         Self {
             disk,
@@ -84,7 +86,8 @@ impl Opening {
         }
     }
 
-    /// Reads the next segment that a checkpoint names, and tells what is not dead in it. After an error the log is lost.
+    /// Loads the next segment that a checkpoint names, and passes its live records to `visit`. After an error the log
+    /// is unusable.
     pub(crate) fn read(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<(), DiskError> {
         let is_in_place = self.growing.is_none()
             && !self.dead.contains_key(&reference.id)
@@ -94,6 +97,7 @@ impl Opening {
             let what = "the checkpoint names this segment twice, out of place, or too short";
             return Err(DiskError::corrupt(segment_path(&self.folder, reference.id), 0, what));
         }
+
         if reference.sealed {
             let segment = self.read_sealed(reference, visit)?;
             self.sealed.push(segment);
@@ -103,7 +107,7 @@ impl Opening {
         Ok(())
     }
 
-    /// A sealed segment: from its footer, or from its records when the footer is broken and they are not.
+    /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
     fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
         let is_complete = segment.written() == reference.length;
@@ -112,14 +116,16 @@ impl Opening {
             Some(footer) => footer,
             None => rebuild_footer(&segment, reference)?,
         };
+
         let mut dead = Deaths::of(&segment, reference)?;
         let span = self.visit_footer(&segment, &footer, &mut dead, visit)?;
+
         self.take_deaths(&segment, dead)?;
         segment.set_records(span, footer.records_end, true, Contents::named(&reference.contents));
         Ok(segment)
     }
 
-    /// The segment that may still grow: every record up to `length` must be whole.
+    /// Loads the segment that may still grow. Every record up to the checkpoint's `length` must be intact.
     fn read_growing(
         &mut self,
         reference: &SegmentRef,
@@ -132,6 +138,7 @@ impl Opening {
             return Err(segment.corrupt(length, what));
         }
         let records_end = u32::try_from(length).map_err(|_| segment.corrupt(length, "a segment beyond 4 GiB"))?;
+
         let mut dead = Deaths::of(&segment, reference)?;
         let mut span = Span::default();
         let mut summary = Summary::default();
@@ -143,6 +150,7 @@ impl Opening {
             let location = Location { segment: segment.id(), offset: record.offset, length: record.bytes.len() as u32 };
             self.visit(&segment, record.parts.revision, location, &fields, &mut dead, visit)?;
         }
+
         self.take_deaths(&segment, dead)?;
         segment.set_records(span, records_end, false, summary.contents);
         Ok((segment, summary.footer))
@@ -174,6 +182,7 @@ impl Opening {
             self.visit(segment, entry.revision, location, &entry.fields, dead, visit)?;
             count += 1;
         }
+
         if cursor.offset() != footer.records_end || count != footer.count {
             return Err(broken());
         }
@@ -195,6 +204,7 @@ impl Opening {
             return Err(segment.corrupt(location.offset.into(), what));
         }
         self.last = revision;
+
         if dead.meet(location) {
             return Ok(());
         }
@@ -210,9 +220,9 @@ impl Opening {
     }
 }
 
-/// The records of one segment that the checkpoint calls dead.
+/// The records of one segment that the checkpoint lists as dead.
 struct Deaths {
-    /// Not met yet, rising.
+    /// The offsets of the dead records that loading has yet to reach, in increasing order.
     expected: Peekable<IntoIter<u32>>,
     met: DeadRecords,
 }
@@ -225,7 +235,7 @@ impl Deaths {
         Ok(Self { expected: offsets.into_iter().peekable(), met: DeadRecords::default() })
     }
 
-    /// Whether the next record is dead.
+    /// Returns whether the next record, at `location`, is dead. If so, adds it to `met`.
     fn meet(&mut self, location: Location) -> bool {
         let is_dead = self.expected.next_if_eq(&location.offset).is_some();
         if is_dead {
@@ -235,8 +245,8 @@ impl Deaths {
     }
 }
 
-/// Makes a sealed segment's footer again from its records and puts it back. The footer's length must make up exactly
-/// for the rest of the file, which it cannot when a record is missing or broken.
+/// Rebuilds a sealed segment's footer from its records and writes it back. The records and the new footer must add up
+/// to exactly the expected file length, which fails if a record is missing or damaged.
 pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> Result<Footer, DiskError> {
     let mut summary = Summary::default();
     let mut records_end = HEADER_BYTES;
@@ -244,19 +254,21 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
     let is_at_end = |footer: &FooterBuilder, records_end: u32| {
         u64::from(records_end) + (footer.entries().len() + TRAILER_BYTES) as u64 == reference.length
     };
-    // The end is told by its place first: behind it stand keys, which may look like records.
+
+    // Detect the end of the records by offset first, because the keys in the footer may look like records.
     while !is_at_end(&summary.footer, records_end)
         && let Some(record) = blocks.next()
     {
         let record = match record {
             Ok(record) => record,
-            // The records end where no record can be read; the length tells whether that is their true end.
+            // Stop at the first unreadable record. The length check below shows whether this is the true end.
             Err(DiskError::Corrupt { .. }) => break,
             Err(error) => return Err(error),
         };
         summary.push(segment, &record)?;
         records_end = record.offset + record.bytes.len() as u32;
     }
+
     let Summary { footer, contents } = summary;
     let bytes = footer.finish(records_end);
     if u64::from(records_end) + bytes.len() as u64 != reference.length {
@@ -266,11 +278,12 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
     if !contents.are(&reference.contents) {
         return Err(segment.corrupt(records_end.into(), OTHER_RECORDS));
     }
+
     segment.repair_footer(&bytes, records_end)?;
     Ok(Footer { records_end, count: footer.count(), entries: footer.into_entries() })
 }
 
-/// What follows from the records of a segment, taken one after the other.
+/// The footer and the summary of contents that are built from a segment's records, in order.
 #[derive(Default)]
 pub(super) struct Summary {
     pub(super) footer: FooterBuilder,
@@ -278,7 +291,7 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Counts the next record in, and answers its fields.
+    /// Adds the next record and returns its key fields.
     pub(super) fn push<'a>(&mut self, segment: &Segment, record: &'a Verified<'_>) -> Result<KeyFields<'a>, DiskError> {
         let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
             return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));

@@ -1,9 +1,10 @@
-//! Getting space back: the live records of segments with too little alive move into new segments.
+//! Reclaims disk space by copying the live records of mostly dead segments (sources) into new segments (outputs).
 //!
-//! Owns the choice of segments and the one move that is under way. Does not own what is alive: the caller tells, twice
-//! per record, before it is copied and before its new place is told. Invariant: new segments are sealed before they take the
-//! old ones' place in the order; old ones stay readable until every new place was told, and their files stay until a
-//! checkpoint that names the new ones is durable.
+//! One rewrite runs at a time, in two stages: it copies the records, and then reports their new locations. The caller
+//! decides whether a record is live, and is asked in both stages.
+//!
+//! Outputs are sealed before they replace the sources in the log. Sources stay readable until every new location has
+//! been reported, and their files stay until a checkpoint that names the outputs is durable.
 
 use super::footer::{FooterBuilder, FooterCursor};
 use super::load::{Footer, read_footer, rebuild_footer};
@@ -16,32 +17,32 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What looking at one entry counts for in a step's budget, bytes.
+/// The bytes that checking one footer entry costs in a step's budget.
 const ENTRY_COST_BYTES: usize = 64;
-/// Neighbouring live records are read together up to this, bytes.
+/// The most bytes of adjacent live records that are fetched with one read.
 const RUN_BYTES_MAX: u32 = 256 << 10;
-/// A segment that still grows is sealed for rewriting when most of it is dead and it holds at least this part of
-/// `segment_bytes`; below that the space is not worth a file.
+/// The active segment is sealed for rewriting when it is mostly dead and holds at least `segment_bytes` divided by this
+/// number. A smaller gain is not worth a new file.
 const ACTIVE_PART_MIN: u32 = 16;
 
-/// When the space is asked for, a segment is rewritten if more than this part of it is dead.
+/// Defragmentation rewrites a segment if more than one in this many of its bytes is dead.
 const LOOSE_PART: u64 = 16;
 
-/// A segment that cannot be moved so often, though it was looked through each time, is given up.
+/// The most times that rewriting a damaged segment may fail. One more failure is fatal for the log.
 const MOVES_MAX: u32 = 3;
 
-/// Says whether the record of a key and revision is still reachable at a place.
+/// A callback that returns whether the record of a key and revision is still in use at a location.
 type Alive<'a> = dyn FnMut(&[u8], Revision, Location) -> bool + 'a;
-/// Learns that the record of a key and revision has a new place.
+/// A callback that receives the key, revision, old location and new location of a moved record.
 type Moved<'a> = dyn FnMut(&[u8], Revision, Location, Location) + 'a;
 
-/// One move of neighbouring segments.
+/// The state of one rewrite of adjacent segments.
 pub(super) struct Rewriting {
     sources: Vec<Arc<Segment>>,
     outputs: Vec<Output>,
     /// The records that were copied, in order.
     copies: Vec<Copied>,
-    /// Of each source that was begun, where its records begin in `copies`.
+    /// For each source that has been opened, the index of its first record in `copies`.
     copies_starts: Vec<usize>,
     stage: Stage,
 }
@@ -51,7 +52,7 @@ struct Output {
     footer: FooterBuilder,
 }
 
-/// A record's old and new place; its old segment follows from `copies_starts`.
+/// The old and new location of a record. Its old segment follows from `copies_starts`.
 #[derive(Clone, Copy)]
 struct Copied {
     from_offset: u32,
@@ -70,7 +71,7 @@ struct Open {
     cursor: FooterCursor,
 }
 
-/// Neighbouring live records of a source, not copied yet.
+/// Adjacent live records of a source that have yet to be copied.
 #[derive(Default)]
 struct Run {
     offset: u32,
@@ -90,12 +91,12 @@ enum Progress {
 }
 
 impl Rewriting {
-    /// Whether locations in a segment may still be in use because of this move.
+    /// Returns whether a segment is a source of this rewrite, so that locations in it may still be in use.
     pub(super) fn reads(&self, segment: &Segment) -> bool {
         self.sources.iter().any(|source| source.id() == segment.id())
     }
 
-    /// Where a record of a source was copied to. Until its new place is told it has both.
+    /// Returns the location of a source record's copy. The record has both locations until the new one is reported.
     pub(super) fn copied_to(&self, from: Location) -> Option<Location> {
         let source = self.sources.iter().position(|source| source.id() == from.segment)?;
         let start = *self.copies_starts.get(source)?;
@@ -106,18 +107,18 @@ impl Rewriting {
         Some(Location { segment: to_segment, offset: to_offset, length: from.length })
     }
 
-    /// Whether the new segments are in the log's order.
+    /// Returns whether the outputs have replaced the sources in the log.
     pub(super) fn is_placed(&self) -> bool {
         matches!(self.stage, Stage::Relocating { .. })
     }
 
-    /// Notes that the move failed at a broken record; whether there is no sense in trying again.
+    /// Records that the rewrite failed at a damaged record. Returns whether it has failed too often to be retried.
     fn failed(&self) -> bool {
         let suspects = self.sources.iter().filter(|source| source.condition().is_suspect());
         suspects.map(|source| source.condition().note_failed_rewrite()).max().is_some_and(|times| times > MOVES_MAX)
     }
 
-    /// New segments that are not in the log's order.
+    /// Returns the outputs that are not yet part of the log.
     pub(super) fn unplaced_outputs(&self) -> impl Iterator<Item = &Arc<Segment>> {
         let is_placed = self.is_placed();
         self.outputs.iter().filter(move |_| !is_placed).map(|output| &output.segment)
@@ -125,15 +126,15 @@ impl Rewriting {
 }
 
 impl RevLog {
-    /// One bounded step of rewriting segments that hold too little alive. `alive` says whether a record is still
-    /// reachable, `moved` learns each new place. Answers whether there is more to do.
+    /// Does one bounded step of rewriting mostly dead segments. `alive` decides whether a record is still in use, and
+    /// `moved` receives each new location. Returns whether there is more to do.
     ///
-    /// A step copies and looks through about `bytes_max` bytes; what it wrote is made durable by the next `sync`. New
-    /// places are told only in steps after the one that put them into `view`: who takes `view` after each step can read
-    /// every location, old or new.
+    /// A step checks and copies about `bytes_max` bytes, and the next `sync` makes the copies durable. A new location
+    /// is reported only after the step that added its segment to `view`. So a caller that fetches `view` after each
+    /// step can read every location, old or new.
     ///
-    /// A record that cannot be read ends the move: the old segments stay, suspect, and are not moved before somebody looked
-    /// them through. When that was in vain several times, the log is lost.
+    /// An unreadable record aborts the rewrite. The old segments stay, and the damaged one is marked as suspect and is
+    /// not rewritten until it has been examined. If the rewrite fails this way several times, the log becomes unusable.
     pub fn rewrite_step(
         &mut self,
         bytes_max: usize,
@@ -144,7 +145,7 @@ impl RevLog {
             if log.rewriting.is_none() {
                 log.rewriting = log.next_rewriting()?;
             }
-            // While a step works on the move, the log's other fields are free to change.
+            // Take the rewrite out of the log, so that the step can borrow both mutably.
             let Some(mut rewriting) = log.rewriting.take() else { return Ok(Ok(false)) };
             let progress = match rewriting.stage {
                 Stage::Copying { .. } => match log.copy(&mut rewriting, bytes_max, alive) {
@@ -156,6 +157,7 @@ impl RevLog {
                 },
                 Stage::Relocating { .. } => log.relocate(&mut rewriting, bytes_max, alive, moved),
             };
+
             if progress == Progress::More {
                 log.rewriting = Some(rewriting);
             }
@@ -164,13 +166,13 @@ impl RevLog {
         outcome?
     }
 
-    /// The next steps give back the space of what is dead now, also in segments that are mostly alive.
+    /// Makes the following rewrite steps reclaim the space of dead records even in segments that are mostly live.
     pub fn defragment(&mut self) {
         let is_loose = |segment: &&Arc<Segment>| self.dead_bytes_of(segment) * LOOSE_PART > segment.record_bytes();
         self.loose = self.ordered().filter(is_loose).map(|segment| segment.id()).collect();
     }
 
-    /// Leaves the old segments in their place, as if nothing had been copied.
+    /// Aborts a rewrite: deletes its outputs and leaves its sources in place.
     fn abandon(&mut self, rewriting: &Rewriting) -> Result<(), DiskError> {
         for output in &rewriting.outputs {
             self.dead.remove(&output.segment.id());
@@ -192,11 +194,11 @@ impl RevLog {
         }))
     }
 
-    /// Whether a segment's file is to go: it holds too little alive, or is broken somewhere. One that nobody looked through
-    /// stays, since what is broken in it cannot be copied.
+    /// Returns whether a segment should be rewritten, because it is damaged or has too few live records. A suspect
+    /// segment must be examined first, because its damaged records cannot be copied.
     fn is_wasteful(&self, segment: &Segment) -> bool {
         let condition = segment.condition();
-        // Of a segment that was looked through only what is dead can be broken, which is not moved.
+        // In an examined segment only dead records can be unreadable, and those are not copied.
         let is_loose =
             || self.dead_bytes_of(segment) * 2 > segment.record_bytes() || self.loose.contains(&segment.id());
         condition.needs_rewrite() || (!condition.is_suspect() && is_loose())
@@ -210,20 +212,22 @@ impl RevLog {
         })
     }
 
-    /// The first sealed segment whose file is to go, and the neighbours that are worth joining: those with too
-    /// little alive themselves, and those with no more alive than what is joined so far. The latter keeps the number
-    /// of small segments low, while every record is moved only when what it joins has doubled.
+    /// Selects the first sealed segment that should be rewritten, and the neighbours to merge with it. A neighbour is
+    /// merged if it should be rewritten too, or has no more live bytes than the selection so far. The second rule keeps
+    /// the number of small segments low, and copies a record only when the size of its segment at least doubles.
     fn next_sources(&self) -> Option<Range<usize>> {
         let segments = &self.sealed;
         let first = segments.iter().position(|segment| self.is_wasteful(segment))?;
         let (mut start, mut end) = (first, first + 1);
         let mut total = self.live_bytes_of(&segments[first]);
         let room = u64::from(self.config.segment_bytes.saturating_sub(HEADER_BYTES));
+
         let joins = |segment: &Segment, total: u64| {
             let live = self.live_bytes_of(segment);
             let joins = self.is_wasteful(segment) || (live <= total && !segment.condition().is_suspect());
             joins && total + live <= room
         };
+
         loop {
             if start > 0 && joins(&segments[start - 1], total) {
                 start -= 1;
@@ -249,6 +253,7 @@ impl RevLog {
         else {
             unreachable!("copying is called in its stage");
         };
+
         while budget > 0 && position < rewriting.sources.len() {
             let source = rewriting.sources[position].clone();
             let mut current = match open.take() {
@@ -258,6 +263,7 @@ impl RevLog {
                     open_source(&source)?
                 }
             };
+
             let entries = &current.footer.entries;
             let mut run = Run::default();
             while budget > 0 && !current.cursor.is_at_end(entries) {
@@ -272,6 +278,7 @@ impl RevLog {
                     continue;
                 }
                 budget = budget.saturating_sub(entry.length as usize);
+
                 if run.end() != entry.offset || run.length.saturating_add(entry.length) > RUN_BYTES_MAX {
                     self.copy_run(rewriting, &source, &run)?;
                     run = Run { offset: entry.offset, length: 0 };
@@ -281,6 +288,7 @@ impl RevLog {
                     run = Run { offset: entry.offset, length: 0 };
                     self.begin_output(rewriting)?;
                 }
+
                 let output = rewriting.outputs.last_mut().expect("an output was begun");
                 output.footer.push(entry.revision, entry.deletion, &entry.fields, entry.length);
                 rewriting.copies.push(Copied {
@@ -297,6 +305,7 @@ impl RevLog {
                 open = Some(current);
             }
         }
+
         if position < rewriting.sources.len() {
             rewriting.stage = Stage::Copying { source: position, open };
             return Ok(Progress::More);
@@ -341,17 +350,19 @@ impl RevLog {
         Ok(())
     }
 
-    /// Puts the outputs in the sources' place.
+    /// Replaces the sources with the outputs in the log.
     fn place(&mut self, rewriting: &mut Rewriting) -> Result<Progress, DiskError> {
         if let Some(output) = rewriting.outputs.last() {
             output.finish()?;
         }
         self.unsynced.extend(rewriting.outputs.iter().map(|output| output.segment.clone()));
+
         let first = rewriting.sources[0].id();
         let start = self.sealed.iter().position(|segment| segment.id() == first).expect("sources stay in the order");
         let outputs = rewriting.outputs.iter().map(|output| output.segment.clone());
         let replaced = self.sealed.splice(start..start + rewriting.sources.len(), outputs);
         self.retired.extend(replaced.map(Retired::new));
+
         for source in &rewriting.sources {
             self.dead.remove(&source.id());
             self.loose.remove(&source.id());
@@ -359,13 +370,14 @@ impl RevLog {
         for output in &rewriting.outputs {
             self.dead.entry(output.segment.id()).or_default();
         }
+
         self.renew_view();
         rewriting.stage =
             Stage::Relocating { output: 0, source: 0, position: 0, cursor: FooterCursor::new(HEADER_BYTES) };
         Ok(if rewriting.outputs.is_empty() { Progress::Done } else { Progress::More })
     }
 
-    /// Tells new places. What died since it was copied was marked in both places, or is marked here.
+    /// Reports the new locations to `moved`. If a record has died since it was copied, marks its copy as dead instead.
     fn relocate(
         &mut self,
         rewriting: &mut Rewriting,
@@ -378,6 +390,7 @@ impl RevLog {
             unreachable!("relocating is called in its stage");
         };
         let mut budget = bytes_max.max(1);
+
         while let Some(output) = outputs.get(*place) {
             let entries = output.footer.entries();
             if cursor.is_at_end(entries) {
@@ -390,6 +403,7 @@ impl RevLog {
             }
             budget = budget.saturating_sub(ENTRY_COST_BYTES);
             let entry = cursor.next(entries).expect("a footer that this process built can be read");
+
             while copies_starts.get(*source + 1).is_some_and(|start| start <= position) {
                 *source += 1;
             }
@@ -402,6 +416,7 @@ impl RevLog {
                 (to_segment, to_offset),
                 "a copy lies where it was planned"
             );
+
             if alive(entry.fields.key, entry.revision, from) {
                 moved(entry.fields.key, entry.revision, from, to);
             } else {

@@ -1,11 +1,12 @@
-//! What can still be read of segments that are damaged.
+//! Recovers the readable records of damaged segments, without changing any file.
 //!
-//! Owns how a place behind the damage is found again: by the footer where there is one, else by what the broken record says of its
-//! length. Changes nothing. Invariants: records are told in strictly rising revision order, and what is told as a record was verified;
-//! what lies within a key or a value is never told.
+//! After a damaged record, the next record is found through the footer if that is intact, and otherwise through the
+//! lengths in the damaged record. Records are reported in strictly increasing revision order, and a record is reported
+//! as intact only after it has been verified.
 //!
-//! A client may write whole records into a value, with right checksums and any key. So a record that is found behind the damage counts
-//! only if the broken one ends before it for certain. Where nobody can tell, a gap is told instead.
+//! Bytes inside a key or value must never be reported as a record: a client can store a value that contains forged
+//! records with valid checksums. So a record that follows the damage is accepted only if the damaged record certainly
+//! ends before it. Otherwise a gap is reported.
 
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
@@ -20,31 +21,31 @@ use crate::storage::disk::Disk;
 use quorate_proto::quoratepb::SegmentRef;
 use std::io::ErrorKind;
 
-/// Read at once, and what of that is given up when it cannot be read: a disk loses whole blocks.
+/// The size of one read. If a read fails, it is retried in blocks of `BLOCK_BYTES`, because a disk loses whole blocks.
 const READ_BYTES: usize = 1 << 20;
 const BLOCK_BYTES: usize = 4 << 10;
 
-/// So many broken records in a row may bound each other.
+/// The most further damaged records that are followed to confirm where a damaged record ends.
 const BROKEN_MAX: usize = 16;
 
-/// The longest record that is expected, bytes: members take requests of 1.5 MiB unless they are told otherwise. What begins farther
-/// behind a broken record is no part of it.
+/// The size of the largest expected record. By default, members accept requests of up to 1.5 MiB. Data that starts
+/// farther than this after a damaged record is not part of that record.
 const RECORD_BYTES_EXPECTED: usize = 2 << 20;
 
-/// What lies at the next place.
+/// One item found in a segment.
 pub(crate) enum Salvaged<'a> {
-    /// A record that is whole.
+    /// An intact record.
     Record { revision: Revision, deletion: bool, fields: KeyFields<'a>, key_value: &'a [u8] },
-    /// A record whose value is lost. The rest is the footer's, or what the record itself says beside its wrong checksum.
+    /// A record whose value is lost. Its other fields come from the footer or, unverified, from the damaged record.
     Lost { revision: Revision, deletion: bool, fields: KeyFields<'a> },
-    /// Bytes that tell nothing.
+    /// Bytes from which no record can be recovered.
     Gap { path: String, offset: u64, bytes: u64 },
 }
 
-/// Takes what is found.
+/// A callback that receives each item found.
 type Tell<'a> = &'a mut dyn FnMut(Salvaged<'_>) -> Result<(), DiskError>;
 
-/// Tells everything but the dead records. `newest`: no revision is above it.
+/// Passes all items of the segments to `tell`, except for dead records. `newest` is the highest possible revision.
 pub(crate) fn salvage(
     disk: &dyn Disk,
     folder: &str,
@@ -61,7 +62,7 @@ pub(crate) fn salvage(
         match reference.sealed.then(|| footer(&bytes)).flatten() {
             Some(entries) => pass.by_footer(entries)?,
             None => {
-                // Where only the entries are broken, the trailer still tells where the records end.
+                // If only the footer's entries are damaged, the trailer still gives the end of the records.
                 let end = if reference.sealed { records_end(&bytes) } else { Some(bytes.len()) };
                 pass.bytes = &bytes[..end.unwrap_or(bytes.len())];
                 pass.by_records(end.is_some())?;
@@ -72,13 +73,15 @@ pub(crate) fn salvage(
     Ok(())
 }
 
-/// The file's bytes as far as they can be read, zeros for the others. One that is there and may not be opened is no damage.
+/// Reads a file, with zeros in place of missing or unreadable bytes. A file that exists but cannot be opened is an
+/// error, because that is not a sign of damage.
 fn read(disk: &dyn Disk, path: &str, length: u64) -> Result<Vec<u8>, DiskError> {
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
     let file = match disk.open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(bytes),
         opened => opened.map_err(|error| DiskError::io(path, error))?,
     };
+
     for (number, part) in bytes.chunks_mut(READ_BYTES).enumerate() {
         let offset = (number * READ_BYTES) as u64;
         if file.read_at(part, offset).is_ok() {
@@ -93,7 +96,7 @@ fn read(disk: &dyn Disk, path: &str, length: u64) -> Result<Vec<u8>, DiskError> 
     Ok(bytes)
 }
 
-/// The footer's entries, if it is whole.
+/// Returns the footer's entries, if the footer is intact.
 fn footer(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.len().checked_sub(TRAILER_BYTES)?;
     let trailer = Trailer::decode(&bytes[end..])?;
@@ -102,13 +105,13 @@ fn footer(bytes: &[u8]) -> Option<&[u8]> {
     (crc32c::crc32c(entries) == trailer.footer_checksum).then_some(entries)
 }
 
-/// Where a sealed segment's records end, if its trailer is whole.
+/// Returns the offset at which a sealed segment's records end, if its trailer is intact.
 fn records_end(bytes: &[u8]) -> Option<usize> {
     let trailer = Trailer::decode(&bytes[bytes.len().checked_sub(TRAILER_BYTES)?..])?;
     Some(trailer.footer_offset as usize).filter(|end| (HEADER_BYTES as usize..bytes.len()).contains(end))
 }
 
-/// One segment.
+/// The state of the scan of one segment.
 struct Pass<'a> {
     path: String,
     bytes: &'a [u8],
@@ -122,11 +125,12 @@ impl<'a> Pass<'a> {
     fn by_footer(&mut self, entries: &[u8]) -> Result<(), DiskError> {
         let mut cursor = FooterCursor::new(HEADER_BYTES);
         while !cursor.is_at_end(entries) {
-            // Its checksum is right: whoever wrote it wrote entries.
+            // The footer's checksum is valid, so its entries are expected to decode.
             let Some(entry) = cursor.next(entries) else { break };
             if self.is_dead(entry.offset as usize) {
                 continue;
             }
+
             let (revision, deletion) = (entry.revision, entry.deletion);
             let found = self.record_at(entry.offset as usize).filter(|(parts, _)| parts.revision == revision);
             self.last = revision;
@@ -140,16 +144,18 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// `is_end_known`: there are only records. Otherwise a footer follows them that is broken, trailer and all.
+    /// Scans the records without the help of a footer. If `is_end_known` is true, the bytes contain only records.
+    /// Otherwise the records are followed by a footer whose trailer is damaged.
     fn by_records(&mut self, is_end_known: bool) -> Result<(), DiskError> {
         let mut position = HEADER_BYTES as usize;
         let mut expected = FooterBuilder::default();
         while position < self.bytes.len() {
             let left = self.bytes.len() - position;
-            // To be asked first: the keys in the footer may look like records.
+            // Check for the start of the footer first, because the keys in the footer may look like records.
             if !is_end_known && left == expected.entries().len() + TRAILER_BYTES {
                 return Ok(());
             }
+
             if let Some((Parts { revision, deletion, payload }, record)) = self.record_at(position) {
                 let key_value = &record[payload];
                 let fields = key_fields(deletion, key_value).expect("looked at");
@@ -167,7 +173,7 @@ impl<'a> Pass<'a> {
                 }
                 position += length;
             } else {
-                // Behind a gap the footer's length tells nothing any more, and so nobody knows where the records end.
+                // After a gap the footer's length cannot be predicted, so it cannot reveal where the records end.
                 let end = if is_end_known { self.behind_broken(position) } else { self.bytes.len() };
                 let (path, offset, bytes) = (self.path.clone(), position as u64, (end - position) as u64);
                 (self.tell)(Salvaged::Gap { path, offset, bytes })?;
@@ -177,14 +183,16 @@ impl<'a> Pass<'a> {
         Ok(())
     }
 
-    /// Where the next record begins behind one that is broken and tells no key.
+    /// Returns the offset of the next trustworthy record after a damaged record whose key is unreadable.
     fn behind_broken(&self, offset: usize) -> usize {
         if let Some(end) = self.end_by_payload(offset).or_else(|| self.end_by_frame(offset)) {
             return end;
         }
-        // The checkpoint names the places of dead records.
+
+        // The checkpoint lists the offsets of dead records, so these are known record boundaries.
         let named = self.dead.iter().map(|&dead| dead as usize).find(|&dead| dead > offset);
         let limit = named.unwrap_or(self.bytes.len()).min(self.bytes.len());
+
         let mut from = offset + 1;
         while let Some(first) = (from..limit).find(|&at| self.record_at(at).is_some()) {
             let mut place = first;
@@ -199,8 +207,8 @@ impl<'a> Pass<'a> {
         limit
     }
 
-    /// The end of a broken record of which only the length in its frame is wrong: its payload tells the right one, and the checksum
-    /// proves it.
+    /// Returns the end of a damaged record if only the length in its frame is wrong. The payload gives the true length,
+    /// and the checksum confirms it.
     fn end_by_payload(&self, offset: usize) -> Option<usize> {
         let checksum = u32_at(self.bytes.get(offset..offset + FRAME_BYTES)?, 0);
         let is_proven = |end: &usize| {
@@ -210,26 +218,30 @@ impl<'a> Pass<'a> {
         head_at(self.bytes, offset + RECORD_OVERHEAD)?.ends.into_iter().find(is_proven)
     }
 
-    /// The end of a broken record whose length is right, since the next record begins there.
+    /// Returns the end of a damaged record according to its frame, if an intact record starts there.
     fn end_by_frame(&self, offset: usize) -> Option<usize> {
         let length = framed_length(self.bytes.get(offset..offset + FRAME_BYTES)?);
         let end = offset.checked_add(usize::try_from(length).ok()?)?;
         self.record_at(end).map(|_| end)
     }
 
-    /// What a broken record says of itself, if that can be: most damage is in values, which are the longest part. Where it says
-    /// that it ends there must be the next record, or the end; up to `more` of those that follow may be broken in the same way.
+    /// Returns the revision, deletion flag, key fields and length of a damaged record, if they are plausible. They
+    /// often are, because most damage hits the value, which is the longest part. The record must end at the next record
+    /// or at the end of the data. Up to `more` of the following records may be damaged in the same way.
     fn remainder_at(&self, offset: usize, more: usize) -> Option<(Revision, bool, KeyFields<'a>, usize)> {
         let record = self.framed_at(offset)?;
         let Parts { revision, deletion, payload } = parts_of(record)?;
         let fields = key_fields(deletion, &record[payload])?;
         let is_likely = revision > self.last && revision.main <= self.newest && !fields.key.is_empty();
         let end = offset + record.len();
-        // A wrong length may lead into a value, a wrong revision to another key's record.
+
+        // Check the frame against the payload. A wrong length could point into a value, and a wrong revision could
+        // belong to another key's record.
         let head = head_at(self.bytes, offset + RECORD_OVERHEAD)?;
         if !head.ends.contains(&end) || (!deletion && head.mod_revision != revision.main) {
             return None;
         }
+
         let next = || {
             let whole = self.record_at(end).map(|(next, _)| next.revision);
             whole.or_else(|| self.remainder_at(end, more.checked_sub(1)?).map(|(next, ..)| next))
@@ -238,7 +250,7 @@ impl<'a> Pass<'a> {
         is_bounded.then_some((revision, deletion, fields, record.len()))
     }
 
-    /// The bytes that the frame at `offset` claims for its record, if they are all there.
+    /// Returns the bytes of the record at `offset` according to its frame, or `None` if some are missing.
     fn framed_at(&self, offset: usize) -> Option<&'a [u8]> {
         let rest = self.bytes.get(offset..).filter(|rest| rest.len() >= RECORD_OVERHEAD)?;
         rest.get(..usize::try_from(framed_length(rest)).ok()?)
@@ -248,8 +260,8 @@ impl<'a> Pass<'a> {
         u32::try_from(offset).is_ok_and(|offset| self.dead.binary_search(&offset).is_ok())
     }
 
-    /// The record that begins at `offset`, if one does that may come next. What costs least is looked at first: a gap is gone
-    /// through byte by byte.
+    /// Returns the record at `offset` if it is intact and its revision can come next. The cheapest checks run first,
+    /// because this function is called for every byte of a gap.
     fn record_at(&self, offset: usize) -> Option<(Parts, &'a [u8])> {
         let record = self.framed_at(offset)?;
         let main = parts_of(record)?.revision.main;
@@ -262,21 +274,22 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// What the head of a payload says, whether or not its record is whole.
+/// The fields that can be parsed from a payload even if its record is damaged.
 struct Head {
     mod_revision: i64,
-    /// Where the payload can end: behind its value, and behind the lease that may follow.
+    /// The two possible ends of the payload: after the value, and after the optional lease.
     ends: [usize; 2],
 }
 
-/// Reads the payload that begins at `start`. Its fields stand in the order of their numbers, and each may be left out. `None`: it is none,
-/// or not all there.
+/// Parses the payload at `start`. Its protobuf fields are in the order of their numbers, and each is optional. Returns
+/// `None` if the payload is malformed or truncated.
 fn head_at(bytes: &[u8], start: usize) -> Option<Head> {
     const MOD_REVISION: u8 = 0x18;
     const LEASE: u8 = 0x30;
     bytes.get(start)?;
     let mut reader = Reader { bytes, position: start };
     let mut mod_revision = 0;
+
     // Key, create revision, mod revision, version and value.
     for tag in [0x0a, 0x10, MOD_REVISION, 0x20, 0x2a] {
         if bytes.get(reader.position) != Some(&tag) {
@@ -292,6 +305,7 @@ fn head_at(bytes: &[u8], start: usize) -> Option<Head> {
             _ => {}
         }
     }
+
     let behind_value = reader.position;
     let has_lease = reader.u8() == Some(LEASE) && reader.varint().is_some();
     Some(Head { mod_revision, ends: [behind_value, if has_lease { reader.position } else { behind_value }] })
