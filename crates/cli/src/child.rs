@@ -70,7 +70,8 @@ pub(crate) async fn run_until(
     supervise(words, variables, std::future::pending(), over).await
 }
 
-/// Works like [`run_until`]. When `asked` is ready, the command also gets SIGTERM, and may then take its time.
+/// Works like [`run_until`]. When `asked` is ready, the command also gets SIGTERM, and may then take its time. It has
+/// ended only when all that it had started by then has.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -83,17 +84,25 @@ pub(crate) async fn supervise(
     let [program, ..] = words else { return Ok(true) };
     let mut child = start(words, variables)?;
 
+    let mut family = Vec::new();
     let ended = async {
         tokio::select! {
             status = child.wait() => return status,
-            () = asked => terminate(&child),
+            () = asked => {}
         }
-        child.wait().await
+        family.extend(pid_of(&child).into_iter().flat_map(Process::below));
+        terminate(&child);
+        let status = child.wait().await;
+
+        // A shell ends at the signal without passing it on, and the program that it runs would go on working.
+        family.iter().for_each(|process| process.send(Signal::TERM));
+        all_ended(&family).await;
+        status
     };
     tokio::select! {
         status = ended => check_status(program, status).map(|()| true),
         () = over => {
-            end_all(&mut child).await;
+            end_all(&mut child, family).await;
             Ok(false)
         }
     }
@@ -154,19 +163,17 @@ fn pid_of(child: &Child) -> Option<Pid> {
     Pid::from_raw(i32::try_from(child.id()?).ok()?)
 }
 
-/// Ends a child and all that it started: a shell alone would end, and its commands go on.
-async fn end_all(child: &mut Child) {
-    let Some(root) = pid_of(child) else { return };
-    let family = Process::below(root);
+/// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
+/// that it is known to have started, even if it has ended since.
+async fn end_all(child: &mut Child, mut family: Vec<Process>) {
+    family.extend(pid_of(child).into_iter().flat_map(Process::below));
     for process in &family {
         process.send(Signal::TERM);
     }
     terminate(child);
     let ended = async {
         let _ = child.wait().await;
-        while family.iter().any(Process::is_alive) {
-            tokio::time::sleep(LOOK_PAUSE).await;
-        }
+        all_ended(&family).await;
     };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
         // What was started since. The child's own number counts only while it was not waited for.
@@ -176,6 +183,12 @@ async fn end_all(child: &mut Child) {
             process.send(Signal::KILL);
         }
         let _ = child.kill().await;
+    }
+}
+
+async fn all_ended(family: &[Process]) {
+    while family.iter().any(Process::is_alive) {
+        tokio::time::sleep(LOOK_PAUSE).await;
     }
 }
 

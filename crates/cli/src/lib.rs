@@ -13,6 +13,7 @@ pub mod ctl;
 pub mod demo;
 mod loopback;
 mod new_member;
+mod notice;
 mod point;
 mod progress;
 mod restored;

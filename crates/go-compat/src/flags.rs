@@ -110,6 +110,8 @@ pub enum Fault {
 #[derive(Debug, Default)]
 pub struct Values {
     given: BTreeMap<&'static str, String>,
+    /// Every value on the command line, with its flag's name, in order.
+    occurrences: Vec<(&'static str, String)>,
     defaults: BTreeMap<&'static str, &'static str>,
     /// The words that are no flags.
     pub words: Vec<String>,
@@ -214,6 +216,7 @@ impl Values {
             let value = quote(&word::bytes(&value));
             Fault::Message(format!("invalid argument {value} for \"{shorthand}--{}\" flag: {reason}", flag.name))
         })?;
+        self.occurrences.push((flag.name, value.clone()));
         let joined = match (flag.kind, self.given.get(flag.name)) {
             (Kind::Texts, Some(earlier)) => format!("{earlier},{value}"),
             _ => value,
@@ -246,6 +249,11 @@ impl Values {
     /// The text of a flag's value, if it was given.
     pub fn given(&self, name: &str) -> Option<&str> {
         self.given.get(name).map(String::as_str)
+    }
+
+    /// Every value of a flag that may be given several times.
+    pub fn each<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.occurrences.iter().filter(move |(of, _)| *of == name).map(|(_, value)| value.as_str())
     }
 
     /// The value of a boolean flag.

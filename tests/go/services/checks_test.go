@@ -117,3 +117,26 @@ func TestWrongChecksAreRefused(t *testing.T) {
 		s.register("no-port", flag).endsWith(128, text)
 	}
 }
+
+func TestEveryCheckOfOneKindCounts(t *testing.T) {
+	s := newScene(t)
+	s.after(s.register("a:1", "--check-command=false", "--check-command=true"), "the check fails", 1, 0)
+}
+
+func TestAnInstanceFollowsItsCheckWithoutAReaderOfTheOutput(t *testing.T) {
+	s := newScene(t)
+	reader, writer, err := os.Pipe()
+	Must(t, err)
+	reader.Close()
+	defer writer.Close()
+	p := s.prepare("register", "services/web", "a", "a:1", "--check-interval=50ms", "--check-command=test ! -e down")
+	p.Stdout, p.Stderr = writer, writer
+	p.launch()
+
+	for range 2 {
+		s.awaitCount("services/", 1)
+		s.write("down", "")
+		s.awaitCount("services/", 0)
+		Must(t, os.Remove(s.path("down")))
+	}
+}

@@ -1,6 +1,7 @@
 package services
 
 import (
+	"encoding/hex"
 	"fmt"
 	"os"
 	"strings"
@@ -141,4 +142,64 @@ func TestRenderSurvivesOutagesAndCompactions(t *testing.T) {
 	p.Process.Signal(syscall.SIGCONT)
 	s.awaitFile("out/a", "2")
 	s.holds("out/gone", absent)
+}
+
+// A cluster that begins again from older data has smaller revisions than the watch waits for.
+func TestRenderAndObserveFollowAClusterThatWentBack(t *testing.T) {
+	s := newScene(t)
+	for range 20 {
+		s.put("app/a", "old", "app/gone", "old")
+	}
+	s.start("render", "app", "--to-folder=out")
+	observer := s.start("observe", "app/")
+	s.put("app/last", "old")
+	s.awaitFile("out/last", "old")
+	observer.says("app/last", 1)
+	s.put("app/last", "watched")
+	s.awaitFile("out/last", "watched")
+	observer.says("watched", 1)
+
+	s.server.Kill()
+	Must(t, os.RemoveAll(s.server.DataDir))
+	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+	s.server.AwaitReady()
+	s.client = Client(t, s.server)
+	s.put("app/a", "new")
+	s.awaitFile("out/a", "new")
+	s.holds("out/gone", absent)
+	observer.says("new", 1)
+}
+
+func TestAFolderAdoptsEqualFilesSparesChangedOnesAndComesBack(t *testing.T) {
+	s := newScene(t)
+	s.write("out/equal", "1")
+	s.put("app/equal", "1", "app/changed", "1")
+	s.start("render", "app", "--to-folder=out")
+	s.awaitFile("out/changed", "1")
+
+	s.write("out/changed", "mine")
+	s.delete("app/changed")
+	s.put("app/equal", "2")
+	s.awaitFile("out/equal", "2")
+	s.holds("out/changed", "mine")
+
+	Must(t, os.Rename(s.path("out"), s.path("old")))
+	s.put("app/equal", "3")
+	s.awaitFile("out/equal", "3")
+	s.run(1, "another process renders the same files", "render", "app", "--to-folder=out", "--once")
+}
+
+func TestAFileKeepsItsAccessControlList(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", "new")
+	s.write("out", "old")
+	// Version 2, then: the owner may read and write, user 65534 may read, the group nothing, the mask is read, others nothing.
+	list, _ := hex.DecodeString("02000000" + "01000600ffffffff" + "02000400feff0000" + "04000000ffffffff" + "10000400ffffffff" + "20000000ffffffff")
+	Must(t, syscall.Setxattr(s.path("out"), "system.posix_acl_access", list, 0))
+
+	s.run(0, "wrote", "render", "app", "--template=t.j2", "--to=out", "--once")
+	kept := make([]byte, len(list))
+	if _, err := syscall.Getxattr(s.path("out"), "system.posix_acl_access", kept); err != nil || string(kept) != string(list) {
+		t.Errorf("%x, %v", kept, err)
+	}
 }

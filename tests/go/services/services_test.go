@@ -38,16 +38,24 @@ type process struct {
 
 func (s *scene) start(words ...string) *process {
 	s.t.Helper()
+	return s.prepare(words...).launch()
+}
+
+func (s *scene) prepare(words ...string) *process {
 	command := exec.Command(Programs(s.t).Control, append([]string{"ctl", "--endpoints", s.server.ClientURL}, words...)...)
 	p := &process{s.t, command, &Log{}, make(chan struct{})}
 	p.Args[0], p.Dir, p.Stdout, p.Stderr = "quorate", s.folder, p.said, p.said
 	p.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	Must(s.t, p.Start())
+	return p
+}
+
+func (p *process) launch() *process {
+	Must(p.t, p.Start())
 	go func() {
 		p.Wait()
 		close(p.ended)
 	}()
-	s.t.Cleanup(p.kill)
+	p.t.Cleanup(p.kill)
 	return p
 }
 

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	. "quorate/tests/harness"
 )
 
@@ -80,4 +82,55 @@ func TestObserveRunsItsCommandAtEachChange(t *testing.T) {
 	p.says("the command for revision 4 failed: exit status 1", 1)
 	p.Process.Signal(syscall.SIGTERM)
 	p.endsWith(0, "")
+}
+
+// A shell ends at SIGTERM and leaves its program running. The next leader must not start beside that program.
+func TestALeaderResignsWhenAllOfItsCommandHasEnded(t *testing.T) {
+	s := newScene(t)
+	s.write("job", "trap 'sleep 0.3; echo stops >> log; exit' TERM; echo one >> log; while :; do sleep 0.05; done")
+	one := s.start("elect", "e", "one", "--", "sh", "-c", "sh job; true")
+	s.awaitFile("log", "one\n")
+	s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
+	s.awaitCount("e/", 2)
+	one.Process.Signal(syscall.SIGTERM)
+	s.awaitFile("log", "one\nstops\ntwo\n")
+}
+
+func TestALockIsTakenAfterAnOutageThatIsLongerThanItsTTL(t *testing.T) {
+	s := newScene(t)
+	s.server.Kill()
+	p := s.start("lock", "l", "--ttl=4", "--wait=1h", "--command-timeout=4s", "--", "echo", "ran")
+	p.says("waiting", 1)
+	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+	p.endsWith(0, "ran")
+}
+
+// The clients' pings are off, so only the session can notice that its member hangs.
+func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3)
+	hangs, leader := c.Followers()[0], c.Leader()
+	s := &scene{t, leader, Client(t, leader), t.TempDir()}
+	start := func(words ...string) *process {
+		return s.start(append([]string{"--keepalive-time=1h"}, words...)...)
+	}
+	s.server = &Server{ClientURL: hangs.ClientURL + "," + leader.ClientURL}
+	lead := start("elect", "e", "a", "--ttl=6", "--", "sleep", "600")
+	listed := start("register", "services/web", "a", "a:1", "--ttl=600", "--check-interval=50ms", "--check-command=test ! -e down")
+	s.awaitCount("e/", 1)
+	s.awaitCount("services/", 1)
+
+	hangs.Pause()
+	s.write("down", "")
+	s.after(listed, "withdrawn", 1, 0)
+
+	// A lease that is granted now, with a longer TTL, ends after the leader's would have.
+	lease, err := s.client.Grant(t.Context(), 7)
+	Must(t, err)
+	_, err = s.client.Put(t.Context(), "clock", "", clientv3.WithLease(lease.ID))
+	Must(t, err)
+	s.awaitCount("clock", 0)
+	if lead.hasEnded() || s.count("e/") != 1 {
+		t.Errorf("the leader has lost its session: %s", lead.said.Text())
+	}
 }

@@ -67,6 +67,7 @@ fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
     let result = runtime.block_on(action.start(invocation));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();
+    crate::notice::flush();
     result
 }
 

@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn names_are_unique_and_sorted_within_their_group() {
-        let mut parents = vec![&ROOT];
+        let mut parents = vec![&ROOT, &OWN_ROOT];
         while let Some(parent) = parents.pop() {
             let names: Vec<&str> = parent.children.iter().map(Command::name).collect();
             assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), names.len(), "{}", parent.name());
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_default_is_a_value_of_its_kind() {
-        let mut commands = vec![&ROOT];
+        let mut commands = vec![&ROOT, &OWN_ROOT];
         while let Some(command) = commands.pop() {
             for flag in command.flags.iter().chain(command.inherited).filter(|flag| !flag.default.is_empty()) {
                 assert_eq!(flag.check(flag.default), Ok(()), "{} --{}", command.name(), flag.name);

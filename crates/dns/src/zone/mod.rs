@@ -60,9 +60,17 @@ type Path = str;
 /// at random without a visit to the others.
 type RecordSet = IndexMap<Arc<Data>, u32>;
 
+/// The place of a key in the zone.
+struct Place {
+    path: Box<Path>,
+    /// Whether the origin itself has the key's records. That holds only for keys that name the zone, as CoreDNS's do, because the
+    /// others below such a prefix belong to other domains.
+    is_at_origin: bool,
+}
+
 /// A key that is in the zone.
 struct Entry {
-    path: Box<Path>,
+    place: Place,
     records: Vec<Arc<Data>>,
     bytes: usize,
 }
@@ -75,6 +83,8 @@ pub struct Zone {
     names: HashMap<Box<Path>, Vec<(RecordType, RecordSet)>>,
     bytes: usize,
     bytes_max: usize,
+    /// Whether a key has found no room. The zone then cannot say that a name does not exist.
+    is_partial: bool,
     /// The serial number of the SOA record.
     pub serial: u32,
 }
@@ -82,7 +92,15 @@ pub struct Zone {
 impl Zone {
     /// Creates an empty zone.
     pub fn new(Origin(origin): Origin) -> Self {
-        Self { origin, entries: HashMap::new(), names: HashMap::new(), bytes: 0, bytes_max: BYTES_MAX, serial: 0 }
+        Self {
+            origin,
+            entries: HashMap::new(),
+            names: HashMap::new(),
+            bytes: 0,
+            bytes_max: BYTES_MAX,
+            is_partial: false,
+            serial: 0,
+        }
     }
 
     /// Returns how many keys are in the zone.
@@ -97,19 +115,20 @@ impl Zone {
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
         self.delete(key);
 
-        let (path, name) = self.name_of(key).ok_or(Skipped::Name)?;
+        let (place, name) = self.name_of(key).ok_or(Skipped::Name)?;
         let instance = Instance::parse(value)?;
         let records: Vec<Arc<Data>> = records_of(&instance, &name).into_iter().map(Arc::new).collect();
 
-        let places: usize = ancestors(&path).map(|name| PLACE_BYTES * records.len() + name.len()).sum();
-        let new_names = ancestors(&path).filter(|name| !self.names.contains_key(*name)).count();
-        let texts = key.len() + instance.text.len() + (path.len() + NAME_BYTES) * records.len();
+        let places: usize = place.names().map(|name| PLACE_BYTES * records.len() + name.len()).sum();
+        let new_names = place.names().filter(|name| !self.names.contains_key(*name)).count();
+        let texts = key.len() + instance.text.len() + (place.path.len() + NAME_BYTES) * records.len();
         let bytes = KEY_BYTES + RECORD_BYTES * records.len() + NAME_BYTES * records.len() * new_names + places + texts;
         if self.bytes + bytes > self.bytes_max {
+            self.is_partial = true;
             return Err(Skipped::Full);
         }
 
-        for name in ancestors(&path) {
+        for name in place.names() {
             let sets = self.names.entry(name.into()).or_default();
             for record in &records {
                 let kind = record.data.record_type();
@@ -123,16 +142,16 @@ impl Zone {
         }
 
         self.bytes += bytes;
-        self.entries.insert(key.into(), Entry { path: path.into(), records, bytes });
+        self.entries.insert(key.into(), Entry { place, records, bytes });
         Ok(())
     }
 
     /// Removes a key, which is given without the prefix.
     pub fn delete(&mut self, key: &[u8]) {
-        let Some(Entry { path, records, bytes }) = self.entries.remove(key) else { return };
+        let Some(Entry { place, records, bytes }) = self.entries.remove(key) else { return };
         self.bytes -= bytes;
 
-        for name in ancestors(&path) {
+        for name in place.names() {
             let sets = self.names.get_mut(name).expect("a key's names exist");
             for record in &records {
                 let kind = record.data.record_type();
@@ -154,15 +173,9 @@ impl Zone {
         }
     }
 
-    /// Returns the path and the domain name of a key.
-    fn name_of(&self, key: &[u8]) -> Option<(String, Name)> {
-        let mut parts = key.split(|&byte| byte == b'/');
-        let instance = parts.next_back()?;
-
-        // The name of a service may hold dots, which stay. Those in the name of an instance do not, so that it has no names below it.
-        let services = parts.flat_map(|part| part.rsplit(|&byte| byte == b'.'));
+    fn name_of(&self, key: &[u8]) -> Option<(Place, Name)> {
         let mut labels = Vec::new();
-        for part in services.chain([instance]) {
+        for part in key.split(|&byte| byte == b'/') {
             if part.is_empty() || labels.len() > u8::MAX.into() {
                 return None;
             }
@@ -175,7 +188,8 @@ impl Zone {
         let labels = &labels[if is_whole { own } else { 0 }..];
 
         let name = Name::from_labels(labels.iter().rev().map(String::as_bytes).chain(self.origin.iter())).ok()?;
-        Some((labels.iter().flat_map(|label| [label, "/"]).collect(), name))
+        let path: String = labels.iter().flat_map(|label| [label, "/"]).collect();
+        Some((Place { path: path.into(), is_at_origin: is_whole }, name))
     }
 
     fn set(&self, path: &Path, kind: RecordType) -> Option<&RecordSet> {
@@ -183,7 +197,10 @@ impl Zone {
     }
 }
 
-/// Returns the origin's path, the paths between, and the path itself.
-fn ancestors(path: &Path) -> impl Iterator<Item = &Path> {
-    std::iter::once("").chain(path.match_indices('/').map(|(end, _)| &path[..=end]))
+impl Place {
+    /// Returns the names under which the key's records are entered.
+    fn names(&self) -> impl Iterator<Item = &Path> {
+        let below = self.path.match_indices('/').map(|(end, _)| &self.path[..=end]);
+        self.is_at_origin.then_some("").into_iter().chain(below)
+    }
 }

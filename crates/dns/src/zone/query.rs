@@ -90,10 +90,16 @@ impl Zone {
 
         // The additional records are only a help. Their absence is no truncation (RFC 2181, section 9).
         let whole = encode(&response, bytes_max)?;
-        if response.additionals.is_empty() || !is_truncated(&whole) {
+        let Header { metadata, counts } = Header::read(&mut BinDecoder::new(&whole)).ok()?;
+        if !metadata.truncation || transport == Transport::Udp && response.additionals.is_empty() {
             return Some(whole);
         }
         response.additionals.clear();
+
+        // No other transport would give the client more, and some clients discard a truncated response.
+        if transport == Transport::Tcp {
+            response.answers.truncate(counts.answers.into());
+        }
         encode(&response, bytes_max)
     }
 
@@ -121,7 +127,7 @@ impl Zone {
                 return code;
             }
 
-            let Some(alias) = self.alias(&name, &located, query.query_type) else { break };
+            let Some(alias) = self.alias(&name, &located) else { break };
             let RData::CNAME(target) = &alias.data else { break };
             name = target.0.clone();
             response.answers.push(alias);
@@ -134,6 +140,11 @@ impl Zone {
                 response.answers.clear();
                 return ResponseCode::ServFail;
             }
+        }
+
+        if self.is_partial && code == ResponseCode::NXDomain {
+            response.answers.clear();
+            return ResponseCode::ServFail;
         }
 
         // The SOA record says how long resolvers may remember that there is nothing (RFC 2308).
@@ -180,7 +191,7 @@ impl Zone {
             RecordType::NS if path.is_empty() => {
                 vec![Record::from_rdata(name.clone(), TTL_S, RData::NS(NS(self.origin.clone())))]
             }
-            RecordType::CNAME => self.alias(name, located, kind).into_iter().collect(),
+            RecordType::CNAME => self.alias(name, located).into_iter().collect(),
             // One set is a whole answer to ANY (RFC 8482).
             RecordType::ANY => {
                 let kinds = [RecordType::A, RecordType::AAAA, RecordType::CNAME, RecordType::TXT, RecordType::SOA];
@@ -192,14 +203,16 @@ impl Zone {
     }
 
     /// Returns one of the host names of a name's instances, if none of them has an address.
-    fn alias(&self, name: &Name, located: &Located, kind: RecordType) -> Option<Record> {
+    fn alias(&self, name: &Name, located: &Located) -> Option<Record> {
         let path = located.path.as_str();
         let has_address = [RecordType::A, RecordType::AAAA].into_iter().any(|kind| self.set(path, kind).is_some());
-        let wants_address = matches!(kind, RecordType::A | RecordType::AAAA | RecordType::CNAME);
-        if has_address || !wants_address || located.is_service || path.is_empty() {
+        if has_address || located.is_service || path.is_empty() {
             return None;
         }
-        self.draw(name, path, RecordType::CNAME, 1).pop()
+
+        // A host name within the zone may have gone, and another instance is then the better choice.
+        let is_gone = |alias: &Record| matches!(&alias.data, RData::CNAME(target) if self.origin.zone_of(target) && self.locate(target).is_none());
+        self.draw(name, path, RecordType::CNAME, ALIASES_MAX).into_iter().min_by_key(is_gone)
     }
 
     fn draw(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
@@ -261,8 +274,4 @@ fn encode(message: &Message, bytes_max: u16) -> Option<Vec<u8>> {
     let length = encoder.offset();
     bytes.truncate(length);
     Some(bytes)
-}
-
-fn is_truncated(message: &[u8]) -> bool {
-    Header::read(&mut BinDecoder::new(message)).is_ok_and(|header| header.metadata.truncation)
 }

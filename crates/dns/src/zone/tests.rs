@@ -92,6 +92,9 @@ fn records_of_coredns_work() {
         ("db/x3", r#"{"text":"heritage=external-dns"}"#),
         ("mail", r#"{"host":"mx.example.com","mail":true,"priority":5}"#),
         ("api.v1/a", r#"{"host":"db.quorate.internal"}"#),
+        ("api.v1/b", r#"{"host":"gone.quorate.internal"}"#),
+        ("org/other/mx", r#"{"host":"10.9.9.9","mail":true}"#),
+        ("admin.db/a", r#"{"host":"10.9.9.9"}"#),
         ("loop", r#"{"host":"loop.quorate.internal"}"#),
     ]);
     for (name, kind, expected) in [
@@ -100,7 +103,10 @@ fn records_of_coredns_work() {
         ("db.@", RecordType::TXT, "heritage=external-dns"),
         ("mail.@", RecordType::MX, "5 mx.example.com."),
         ("mail.@", RecordType::A, "mx.example.com."),
-        ("api.v1.@", RecordType::A, "10.0.0.1, db.@"),
+        ("api-v1.@", RecordType::A, "10.0.0.1, db.@"),
+        ("api-v1.@", RecordType::TXT, "db.@, heritage=external-dns"),
+        ("@", RecordType::A, "10.0.0.1"),
+        ("@", RecordType::MX, ""),
         ("loop.@", RecordType::A, "ServFail"),
     ] {
         assert_eq!(ask(&zone, name, kind), expected, "{name} {kind}");
@@ -227,4 +233,17 @@ fn keys_that_make_no_name_or_find_no_room_are_skipped() {
     zone.bytes_max = zone.bytes;
     assert_eq!(zone.put(b"web/b", value), Err(Skipped::Full));
     assert_eq!(zone.put(b"web/a", value), Ok(()));
+    assert_eq!(ask(&zone, "a.web.@", RecordType::A), "10.0.0.1");
+    assert_eq!(ask(&zone, "b.web.@", RecordType::A), "ServFail");
+}
+
+#[test]
+fn a_response_over_tcp_is_never_marked_as_truncated() {
+    let mut zone = zone(&[]);
+    for number in 0..1_000 {
+        zone.put(format!("web/{number:060}").as_bytes(), br#"{"Addr":"10.0.0.1:80"}"#).unwrap();
+    }
+
+    let response = send(&zone, &query("web.@", RecordType::SRV), Transport::Tcp);
+    assert!((500..1_000).contains(&response.answers.len()) && !response.metadata.truncation);
 }

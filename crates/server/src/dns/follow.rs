@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_dns::{Skipped, Zone};
 use quorate_go_compat::quote;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
@@ -68,9 +69,15 @@ impl Follower<'_> {
             bail!("this member's data is being repaired");
         }
 
+        // The oldest keys come first, so that a zone without room for all keeps those that it has published.
         let prefix = &self.settings.prefix;
-        let request =
-            RangeRequest { key: prefix.clone().into(), range_end: prefix_end(prefix).into(), ..Default::default() };
+        let request = RangeRequest {
+            key: prefix.clone().into(),
+            range_end: prefix_end(prefix).into(),
+            sort_target: SortTarget::Create.into(),
+            sort_order: SortOrder::Ascend.into(),
+            ..RangeRequest::default()
+        };
         let mut reply = self.published.reader.range(&request)?;
 
         self.full_since = None;

@@ -59,14 +59,15 @@ pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
 }
 
 async fn campaign(
-    mut client: Client,
+    client: Client,
     printer: Printer,
     name: &str,
     proposal: &str,
     ttl_seconds: i64,
     command: &[String],
 ) -> Result<(), Failure> {
-    let mut session = Session::start(client.clone(), ttl_seconds).await?;
+    let mut session = Session::start(client, ttl_seconds).await?;
+    let mut client = session.client();
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
         turn = await_turn(&mut client, name, &mut session, proposal, None) => turn,

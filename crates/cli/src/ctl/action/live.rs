@@ -21,8 +21,14 @@ pub(crate) struct Live {
     range: pb::RangeRequest,
     known: BTreeMap<Bytes, KeyValue>,
     watch: Watch,
-    /// Whether the watch has ended at a compaction, so that the keys must be read again.
-    is_compacted: bool,
+    /// The revision of the store that `known` shows.
+    revision: i64,
+    /// Whether the keys must be read again, because the watch has missed changes or may have.
+    is_stale: bool,
+    /// Whether the watch has resumed on a new stream, and the cluster's revision was not compared yet.
+    is_resumed: bool,
+    /// Whether the caller wants only the newest state, and not each change.
+    wants_state: bool,
 }
 
 impl Live {
@@ -48,7 +54,17 @@ impl Live {
         let range = pb::RangeRequest { key, range_end, ..Default::default() };
         let read = client.call(range.clone(), deadline).await?;
         let watch = watch_after(&client, &range, &read);
-        Ok((Self { client, range, known: by_key(&read), watch, is_compacted: false }, read))
+        let (known, revision) = (by_key(&read), read.header.unwrap_or_default().revision);
+        Ok((
+            Self { client, range, known, watch, revision, is_stale: false, is_resumed: false, wants_state: false },
+            read,
+        ))
+    }
+
+    /// Reads the keys again after every broken connection. That may skip changes, but it also finds a cluster that was restored and has
+    /// already passed the old revision.
+    pub(crate) fn for_state(self) -> Self {
+        Self { wants_state: true, ..self }
     }
 
     /// Returns the keys as they were at the revision of the last change that was reported.
@@ -62,7 +78,14 @@ impl Live {
     /// Why the server ended the watch.
     pub(crate) async fn next(&mut self) -> Result<WatchReply, Failure> {
         loop {
-            if self.is_compacted {
+            // A restore from a backup takes the revision back. The read is linearizable, so a member that lags does not look like that.
+            if self.is_resumed {
+                let read = self.client.call(pb::RangeRequest { count_only: true, ..self.range.clone() }, None).await?;
+                self.is_stale = self.wants_state || read.header.unwrap_or_default().revision < self.revision;
+                self.is_resumed = false;
+            }
+
+            if self.is_stale {
                 let changes = self.difference().await?;
                 if !changes.events.is_empty() {
                     return Ok(changes);
@@ -71,17 +94,20 @@ impl Live {
 
             let reply = self.watch.next().await;
             if reply.compact_revision > 0 {
-                self.is_compacted = true;
+                self.is_stale = true;
                 continue;
             }
             if let Some(reason) = reply.ended {
                 return Err(Failure::new(failure::INTERRUPTED, reason));
             }
             if reply.events.is_empty() {
+                self.is_resumed = true;
                 continue;
             }
+
             for event in &reply.events {
                 let Some(kv) = &event.kv else { continue };
+                self.revision = kv.mod_revision;
                 match event.r#type() {
                     EventType::Put => drop(self.known.insert(kv.key.clone(), kv.clone())),
                     EventType::Delete => drop(self.known.remove(&kv.key)),
@@ -99,7 +125,8 @@ impl Live {
         let events = difference(&self.known, &newer, revision);
         self.watch = watch_after(&self.client, &self.range, &read);
         self.known = newer;
-        self.is_compacted = false;
+        self.revision = revision;
+        self.is_stale = false;
         Ok(WatchReply { header: read.header, events, ..WatchReply::default() })
     }
 }
@@ -111,7 +138,7 @@ fn watch_after(client: &Client, range: &pb::RangeRequest, read: &pb::RangeRespon
         start_revision: read.header.unwrap_or_default().revision + 1,
         ..Default::default()
     };
-    Watch::new(client.clone(), create)
+    Watch::new(client.clone(), create).reporting_resumption()
 }
 
 fn by_key(read: &pb::RangeResponse) -> BTreeMap<Bytes, KeyValue> {

@@ -29,12 +29,13 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     let stops_command = run.program == OWN_PROGRAM;
     let ttl_seconds = Some(run.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
     let wait = run.values.is_given("wait").then(|| run.values.duration("wait"));
-    let (mut client, printer) = run.client().await?;
+    let (client, printer) = run.client().await?;
 
     // A command that may wait only so long does not wait for ever for the cluster either.
     let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
     let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
-    let mut session = before(last, Session::start(client.clone(), ttl_seconds)).await??;
+    let mut session = before(last, Session::start(client, ttl_seconds)).await??;
+    let mut client = session.client();
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
         turn = before(last, await_turn(&mut client, &name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
@@ -48,7 +49,9 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
         },
         Ok(Some((place, _))) => {
             let lost = stops_command.then(expired);
-            run_command(&mut client, &mut session, &place, &command, std::future::pending(), lost).await
+            let asked =
+                async { if stops_command { interrupt.terminated().await } else { std::future::pending().await } };
+            run_command(&mut client, &mut session, &place, &command, asked, lost).await
         }
         Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),

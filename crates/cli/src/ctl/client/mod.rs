@@ -28,6 +28,7 @@ use self::call::Repeat;
 use super::failure::{self, CallError, Failure, NO_ANSWER};
 use super::settings::{Identity, Settings};
 use super::transport::{DialError, Target};
+use crate::notice;
 use quorate_go_compat::quote;
 use quorate_go_compat::word;
 
@@ -221,7 +222,7 @@ impl Client {
         let fail = |error: DialError| {
             if deadline.is_none() && !is_told && asked.elapsed() >= self.settings.command_timeout {
                 match settings.speaks_plainly {
-                    true => eprintln!("{}; waiting", CallError::no_answer(route, &error)),
+                    true => notice::warn(format!("{}; waiting", CallError::no_answer(route, &error))),
                     false => log_unreachable(route, &error),
                 }
                 is_told = true;

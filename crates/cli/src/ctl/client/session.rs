@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use futures::SinkExt;
 use futures::channel::mpsc;
+use futures::stream::FuturesUnordered;
+use futures::{SinkExt, StreamExt};
 use quorate_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::Streaming;
 
 use super::{Client, Deadline, before};
@@ -22,6 +23,9 @@ pub(crate) const NO_LEASE: &str = "etcdserver: requested lease not found";
 const RENEWALS_IN_FLIGHT_MAX: usize = 1;
 /// How long to wait after a renewal that failed.
 const FAILED_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a session waits for one member before it also asks the next.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// Renews one lease over one stream, which is made again when it breaks.
 pub(crate) struct KeepAlive {
@@ -101,13 +105,31 @@ impl Session {
     ///
     /// # Errors
     /// What the server said.
-    pub(crate) async fn start(mut client: Client, ttl_seconds: i64) -> Result<Self, CallError> {
-        let asked = Instant::now();
-        let granted = client.call(pb::LeaseGrantRequest { ttl: ttl_seconds, id: 0 }, None).await?;
+    pub(crate) async fn start(client: Client, ttl_seconds: i64) -> Result<Self, CallError> {
+        // A lease that a slower member grants as well has no keys, and ends by itself.
+        let grant = |mut client: Client| async move {
+            let granted = client.call(pb::LeaseGrantRequest { ttl: ttl_seconds, id: 0 }, None).await?;
+            Ok((client, granted))
+        };
+        let mut asked = Instant::now();
+        let (client, granted) = hedged(&client, HEDGE_DELAY, grant(client.clone()), grant).await?;
         let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(0));
+
+        // After a long wait for the cluster, little of the TTL is certain until the lease was renewed.
+        let mut keep_alive = KeepAlive::new(client.clone(), granted.id);
+        let now = Instant::now();
+        if now - asked > ttl / 3 && keep_alive.renew(Some(now + kept(ttl))).await.is_ok_and(|reply| reply.ttl > 0) {
+            asked = now;
+        }
+
         let (certain, ends) = watch::channel(asked + kept(ttl));
-        let renewing = tokio::spawn(renew_until_lost(KeepAlive::new(client.clone(), granted.id), certain));
+        let renewing = tokio::spawn(renew_until_lost(keep_alive, ttl, certain));
         Ok(Self { client, lease: granted.id, ttl, renewing, ends, is_over: false })
+    }
+
+    /// Returns a client of the member that granted the lease, which is known to work.
+    pub(crate) fn client(&self) -> Client {
+        self.client.clone()
     }
 
     /// Whether the lease lives for certain at this moment. Asks the clock: a process that stood still knows it before its tasks do.
@@ -129,17 +151,53 @@ impl Session {
     ///
     /// # Errors
     /// What the server said; the lease then ends by itself.
-    pub(crate) async fn close(mut self) -> Result<(), CallError> {
+    pub(crate) async fn close(self) -> Result<(), CallError> {
         if self.is_over {
             return Ok(());
         }
         self.renewing.abort();
         let deadline = Some(Instant::now() + self.ttl);
-        match self.client.call(pb::LeaseRevokeRequest { id: self.lease }, deadline).await {
-            // It was lost a moment ago.
-            Err(error) if error.message == NO_LEASE => Ok(()),
-            revoked => revoked.map(drop),
+        let request = pb::LeaseRevokeRequest { id: self.lease };
+        let revoke = |mut client: Client| async move {
+            match client.call(request, deadline).await {
+                // It was lost a moment ago, or another member was faster.
+                Err(error) if error.message == NO_LEASE => Ok(()),
+                revoked => revoked.map(drop),
+            }
+        };
+        hedged(&self.client, HEDGE_DELAY, revoke(self.client.clone()), revoke).await
+    }
+}
+
+/// Returns the outcome of `first`. While that is pending, the same request goes to one more endpoint after each `delay`, and a
+/// success there counts as well. A member that hangs or is cut off then costs one delay, and a cluster that is slow keeps its time.
+async fn hedged<T, F: Future<Output = Result<T, CallError>>>(
+    client: &Client,
+    delay: Duration,
+    first: impl Future<Output = Result<T, CallError>>,
+    again: impl Fn(Client) -> F,
+) -> Result<T, CallError> {
+    let mut elsewhere = client.clone();
+    let mut others = FuturesUnordered::new();
+    for number in (1..).take(client.route.targets.len() - 1) {
+        elsewhere.leave_endpoint();
+        let attempt = again(elsewhere.clone());
+        others.push(async move {
+            sleep(delay * number).await;
+            attempt.await
+        });
+    }
+
+    let elsewhere = async {
+        loop {
+            if let Ok(reply) = others.next().await? {
+                return Some(reply);
+            }
         }
+    };
+    tokio::select! {
+        outcome = first => outcome,
+        Some(reply) = elsewhere => Ok(reply),
     }
 }
 
@@ -150,18 +208,30 @@ fn kept(ttl: Duration) -> Duration {
 
 /// Renews three times per TTL, and notes until when the lease is certain; ends when it is gone, or when that time is over without a
 /// renewal.
-async fn renew_until_lost(mut keep_alive: KeepAlive, certain: watch::Sender<Instant>) {
+async fn renew_until_lost(mut keep_alive: KeepAlive, ttl: Duration, certain: watch::Sender<Instant>) {
     loop {
         let (asked, ends) = (Instant::now(), *certain.borrow());
-        match keep_alive.renew(Some(ends)).await {
-            Ok(reply) if reply.ttl <= 0 => return,
-            Ok(reply) => {
+        let (client, lease) = (keep_alive.client.clone(), keep_alive.lease);
+        let first = async { Ok((keep_alive.renew(Some(ends)).await?, None)) };
+        let again = |client| async move {
+            let mut other = KeepAlive::new(client, lease);
+            Ok((other.renew(Some(ends)).await?, Some(other)))
+        };
+
+        match hedged(&client, HEDGE_DELAY.min(ttl / 8), first, again).await {
+            Ok((reply, _)) if reply.ttl <= 0 => return,
+            Ok((reply, other)) => {
+                // The first stream is dropped if it lost, so its late reply cannot pass for that of the next renewal.
+                keep_alive = other.unwrap_or(keep_alive);
                 let ttl = Duration::from_secs(reply.ttl.unsigned_abs());
                 certain.send_replace(asked + kept(ttl));
-                tokio::time::sleep(ttl / 3).await;
+                sleep(ttl / 3).await;
             }
             Err(_) if Instant::now() >= ends => return,
-            Err(_) => tokio::time::sleep(FAILED_PAUSE).await,
+            Err(_) => {
+                keep_alive.client.leave_endpoint();
+                sleep(FAILED_PAUSE).await;
+            }
         }
     }
 }

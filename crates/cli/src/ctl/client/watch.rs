@@ -35,12 +35,22 @@ pub(crate) struct Watch {
     /// Each message asks how far the watch is.
     questions: Option<broadcast::Receiver<()>>,
     repeats_last: bool,
+    reports_resumption: bool,
+    was_created: bool,
 }
 
 impl Watch {
     /// Will watch what `create` says; the stream is made when the first reply is waited for.
     pub(crate) fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
-        Self { client, create, stream: None, questions: None, repeats_last: false }
+        Self {
+            client,
+            create,
+            stream: None,
+            questions: None,
+            repeats_last: false,
+            reports_resumption: false,
+            was_created: false,
+        }
     }
 
     /// The same watch, which also asks the server how far it is, once for each message; the answer comes as a reply without
@@ -52,6 +62,11 @@ impl Watch {
     /// The same watch, which delivers its last revision again after each broken connection, so that its reader can compare them.
     pub(crate) fn repeating_last(self) -> Self {
         Self { repeats_last: true, ..self }
+    }
+
+    /// The same watch, which delivers a reply without events each time that it has resumed on a new stream.
+    pub(crate) fn reporting_resumption(self) -> Self {
+        Self { reports_resumption: true, ..self }
     }
 
     /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.
@@ -141,7 +156,8 @@ impl Watch {
             if self.create.start_revision == 0 {
                 self.create.start_revision = revision + 1;
             }
-            return None;
+            let is_reported = std::mem::replace(&mut self.was_created, true) && self.reports_resumption;
+            return is_reported.then(|| WatchReply { header: reply.header, ..WatchReply::default() });
         }
         if let Some(last) = reply.events.last().and_then(|event| event.kv.as_ref()) {
             self.create.start_revision = last.mod_revision + i64::from(!self.repeats_last);

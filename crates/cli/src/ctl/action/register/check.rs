@@ -89,12 +89,13 @@ async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), 
         stream = tls.protect(stream, host).await?;
     }
 
-    let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
-        .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
-        .header(header::USER_AGENT, "quorate-check")
-        .header(header::CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| error.to_string())?;
+    let request =
+        Request::get(url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())))
+            .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
+            .header(header::USER_AGENT, "quorate-check")
+            .header(header::CONNECTION, "close")
+            .body(Empty::<Bytes>::new())
+            .map_err(|error| error.to_string())?;
 
     // The connection is driven here, not in a task, so that it ends with the check.
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;

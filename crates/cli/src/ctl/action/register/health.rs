@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::check::Check;
 use crate::ctl::failure::Failure;
+use crate::notice;
 
 /// The checks that the flags ask for. All of them must pass.
 pub(super) struct Checks {
@@ -32,13 +33,15 @@ impl Checks {
         if values.is_set("check-tcp") {
             all.push(Check::tcp(address)?);
         }
-        if let Some(url) = values.given("check-http") {
+        for url in values.each("check-http") {
             all.push(Check::http(url)?);
         }
-        match values.given("check-command") {
+        for line in values.each("check-command") {
             // An empty line would always pass.
-            Some(line) if line.trim().is_empty() => return Err(Failure::arguments("--check-command is empty")),
-            line => all.extend(line.map(|line| Check::Command(line.to_owned()))),
+            if line.trim().is_empty() {
+                return Err(Failure::arguments("--check-command is empty"));
+            }
+            all.push(Check::Command(line.to_owned()));
         }
 
         if all.is_empty() {
@@ -75,7 +78,7 @@ impl Checks {
 
             let reason = outcome.err().unwrap_or_default();
             if !reason.is_empty() && reason != last_reason {
-                eprintln!("the check fails: {reason}");
+                notice::warn(format!("the check fails: {reason}"));
             }
             failures = if reason.is_empty() { 0 } else { failures + 1 };
             if failures == 0 || failures >= self.failures_max {

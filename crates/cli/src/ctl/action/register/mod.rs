@@ -9,21 +9,22 @@ mod health;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use quorate_dns::instance::parse_address;
 use quorate_go_compat::word;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use tokio::sync::Notify;
 use tokio::time::sleep;
+use tonic::Code;
 
 use super::interrupt::Interrupt;
 use super::live::Live;
 use super::lock::canceled;
 use super::queue::take;
-use crate::child;
 use crate::ctl::client::{Client, NO_LEASE, Session};
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
-use crate::ctl::print::write_out;
+use crate::{child, notice};
 use health::{Checks, Health};
 
 /// The pause before another attempt to register.
@@ -38,6 +39,7 @@ struct Registration {
     /// It is kept here, not in a future, so that its lease is revoked wherever the work is interrupted.
     session: Option<Session>,
     was_listed: bool,
+    has_checks: bool,
 }
 
 /// `register`
@@ -58,12 +60,25 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
     let key = format!("{service}/{instance}");
     let value = serde_json::json!({ "Op": 0, "Addr": address, "Metadata": null }).to_string();
     let checks = Checks::read(&run.values, address)?;
+    if parse_address(address).is_none() {
+        notice::warn(format!(
+            "{address:?} is not HOST or HOST:PORT, so DNS and templates will leave this instance out"
+        ));
+    }
     let command = command.to_vec();
     let (client, _) = run.client().await?;
     let mut interrupt = Interrupt::listen()?;
 
     // A command with checks must run before they can pass. Any other starts only when its instance is listed.
-    let mut registration = Registration { client, key, value, ttl_seconds, session: None, was_listed: false };
+    let mut registration = Registration {
+        client,
+        key,
+        value,
+        ttl_seconds,
+        session: None,
+        was_listed: false,
+        has_checks: checks.is_some(),
+    };
     if checks.is_none() {
         tokio::select! {
             listed = registration.list() => listed?,
@@ -127,8 +142,7 @@ impl Registration {
 
             match self.withdraw().await {
                 Ok(()) => {
-                    // A reader that has gone is no reason to stop the service.
-                    let _ = write_out(format!("withdrawn {}\n", self.key).as_bytes());
+                    notice::report(format!("withdrawn {}", self.key));
                 }
                 Err(error) => self.warn_of_remaining(&error),
             }
@@ -144,35 +158,35 @@ impl Registration {
 
             tokio::select! {
                 never = restore(self.client.clone(), &self.key, &self.value, session.lease) => match never {},
-                () = session.lost() => eprintln!("lost {}, registering again", self.key),
+                () = session.lost() => notice::warn(format!("lost {}, registering again", self.key)),
             }
             self.session = None;
         }
     }
 
-    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so only later ones are retried.
+    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the command.
+    /// With checks the service may already run, and a refusal that can pass is retried.
     async fn list(&mut self) -> Result<(), Failure> {
         while let Err(error) = self.put().await {
             // The lease ends by itself if this fails.
             let _ = self.withdraw().await;
-            let is_outage = matches!(error.code, tonic::Code::Unavailable | tonic::Code::DeadlineExceeded);
-            if !self.was_listed && !is_outage {
+            let may_pass = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
+            if !self.was_listed && !(may_pass && self.has_checks) {
                 return Err(error.into());
             }
 
-            eprintln!("not registered: {error}");
+            notice::warn(format!("not registered: {error}"));
             sleep(RETRY_PAUSE).await;
         }
 
         self.was_listed = true;
-        let _ = write_out(format!("registered {}\n", self.key).as_bytes());
+        notice::report(format!("registered {}", self.key));
         Ok(())
     }
 
     async fn put(&mut self) -> Result<(), CallError> {
-        // Each attempt has a connection of its own, since an earlier one may lead to a member that hangs.
-        let mut client = self.client.clone();
-        let session = self.session.insert(Session::start(client.clone(), self.ttl_seconds).await?);
+        let session = self.session.insert(Session::start(self.client.clone(), self.ttl_seconds).await?);
+        let mut client = session.client();
 
         let key = word::bytes(&self.key).into();
         let value = word::bytes(&self.value).into();
@@ -188,7 +202,7 @@ impl Registration {
     }
 
     fn warn_of_remaining(&self, error: &CallError) {
-        eprintln!("{} stays until its lease has ended: {}", self.key, error.message);
+        notice::warn(format!("{} stays until its lease has ended: {}", self.key, error.message));
     }
 }
 
@@ -198,7 +212,7 @@ async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infa
         // The session reports a lease that has ended.
         let Err(failure) = restore_until_error(&mut client, key, value, lease).await;
         if failure.message != NO_LEASE {
-            eprintln!("{key} is not looked after: {}", failure.message);
+            notice::warn(format!("{key} is not looked after: {}", failure.message));
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -211,7 +225,7 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
     loop {
         match holder {
             Some(holder) if holder == lease => {}
-            Some(_) => eprintln!("{key} was registered by another one; waiting for its end"),
+            Some(_) => notice::warn(format!("{key} was registered by another one; waiting for its end")),
             // If another process is faster, the watch reports its key.
             None => {
                 take(client, word::bytes(key).into(), value, lease).await?;

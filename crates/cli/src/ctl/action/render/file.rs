@@ -26,8 +26,8 @@ impl File {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(format!("--to={} names no file", to.display()));
         };
-        if fs::metadata(&path).is_ok_and(|found| !found.is_file()) {
-            return Err(format!("--to={} is not a regular file", to.display()));
+        if fs::symlink_metadata(&path).is_ok_and(|found| !found.is_file()) {
+            return Err(format!("--to={} is not a regular file, nor a link to one", to.display()));
         }
         if fs::canonicalize(&template).is_ok_and(|template| template == path) {
             return Err("--template and --to name the same file".to_owned());
@@ -44,15 +44,13 @@ impl File {
     /// Replaces the file if the template makes other bytes, and the check accepts them.
     pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
         let content = template::render(&self.template, &self.prefix, keys)?;
-        let replaced = fs::metadata(&self.path).ok();
-        if replaced.as_ref().is_some_and(|found| has_content(&self.path, found, content.as_bytes())) {
+        if fs::metadata(&self.path).is_ok_and(|found| has_content(&self.path, &found, content.as_bytes())) {
             return Ok(());
         }
 
         // The new file has the final name, since some checks go by its extension.
         let new = self.staging.clear()?.join(self.path.file_name().unwrap_or_default());
-        staging::write(&new, content.as_bytes(), replaced.as_ref())
-            .map_err(|error| failed("write", &self.path, &error))?;
+        staging::write(&new, content.as_bytes(), &self.path).map_err(|error| failed("write", &self.path, &error))?;
         commands.check(&new).await?;
 
         self.staging.begin_change()?;

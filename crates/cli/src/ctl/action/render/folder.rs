@@ -5,18 +5,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use quorate_go_compat::quote;
+use quorate_go_compat::{hex, quote};
+use sha2::{Digest, Sha256};
 
 use super::staging::{self, HIDDEN, Staging, failed, has_content};
 use super::{Commands, Keys, report};
 
-/// The list of the paths that were made here. Each ends in a zero byte, and that of a folder has a slash before it.
+/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark is `FOLDER`, and a
+/// file's is the hash of the content that was written, or `ADOPTED`.
 const LIST: &str = "written";
+const FOLDER: &str = "folder";
+/// The mark of a file that already had its key's value. It is replaced when the value changes, but not removed before.
+const ADOPTED: &str = "adopted";
 /// The longest name of a file on Linux, and the longest path that a key may make.
 const NAME_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
@@ -32,15 +37,14 @@ pub(super) struct Folder {
 /// The paths that were made here, below the root.
 #[derive(Clone, Default, PartialEq)]
 struct Owned {
-    files: BTreeSet<PathBuf>,
+    /// Each file with its marks. It has two while it is being replaced.
+    files: BTreeMap<PathBuf, BTreeSet<String>>,
     folders: BTreeSet<PathBuf>,
 }
 
 /// A file that a key asks for.
 struct Wanted<'a> {
     content: &'a [u8],
-    /// The file that is there.
-    found: Option<Metadata>,
     is_current: bool,
 }
 
@@ -59,7 +63,7 @@ impl Folder {
 
     /// Makes the folder mirror the keys. A key that cannot be a file is skipped, and is an error after the others were written.
     pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
-        let owned = self.read_list()?;
+        let mut owned = self.read_list()?;
         let mut wanted = BTreeMap::new();
         let mut skipped = Vec::new();
 
@@ -74,8 +78,16 @@ impl Folder {
             }
         }
 
+        let known = owned.files.len();
+        for (path, _) in wanted.iter().filter(|(_, file)| file.is_current) {
+            owned.files.entry(path.to_path_buf()).or_insert_with(|| [ADOPTED.to_owned()].into());
+        }
+        if owned.files.len() > known {
+            self.write_list(&owned)?;
+        }
+
         let gone: Vec<&Path> =
-            owned.files.iter().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
+            owned.files.keys().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
         if !gone.is_empty() || wanted.values().any(|file| !file.is_current) {
             let new = self.stage(&wanted, commands.check.is_some())?;
             commands.check(&new).await?;
@@ -97,7 +109,7 @@ impl Folder {
         owned: &Owned,
         earlier: &BTreeMap<&Path, Wanted<'_>>,
     ) -> Result<Wanted<'a>, &'static str> {
-        let missing = Wanted { content, found: None, is_current: false };
+        let missing = Wanted { content, is_current: false };
         if parents(path).any(|parent| earlier.contains_key(parent)) {
             return Err("another key is a file where this one needs a folder");
         }
@@ -106,7 +118,7 @@ impl Folder {
             match fs::symlink_metadata(self.root.join(parent)) {
                 Ok(found) if found.is_dir() => {}
                 // The file of a key that is gone is removed before this one is written.
-                Ok(_) if owned.files.contains(parent) => return Ok(missing),
+                Ok(_) if owned.files.contains_key(parent) => return Ok(missing),
                 Ok(_) => return Err("a file or a symbolic link is where it needs a folder"),
                 Err(_) => return Ok(missing),
             }
@@ -115,10 +127,8 @@ impl Folder {
         let whole = self.root.join(path);
         match fs::symlink_metadata(&whole) {
             Err(_) => Ok(missing),
-            Ok(found) if has_content(&whole, &found, content) => {
-                Ok(Wanted { content, found: Some(found), is_current: true })
-            }
-            Ok(found) if found.is_file() && owned.files.contains(path) => Ok(Wanted { found: Some(found), ..missing }),
+            Ok(found) if has_content(&whole, &found, content) => Ok(Wanted { content, is_current: true }),
+            Ok(found) if found.is_file() && owned.files.contains_key(path) => Ok(missing),
             Ok(found) if found.is_dir() && self.holds_only_own(path, owned) => Ok(missing),
             Ok(_) => Err("this command did not write what is at its path; remove that to let the key have it"),
         }
@@ -129,7 +139,7 @@ impl Folder {
         let is_own = |entry: fs::DirEntry| {
             let path = folder.join(entry.file_name());
             let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_folder { self.holds_only_own(&path, owned) } else { owned.files.contains(&path) }
+            if is_folder { self.holds_only_own(&path, owned) } else { owned.files.contains_key(&path) }
         };
         let entries = fs::read_dir(self.root.join(folder));
         owned.folders.contains(folder) && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
@@ -142,7 +152,7 @@ impl Folder {
             let staged = new.join(path);
             let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
                 true => fs::write(&staged, file.content),
-                false => staging::write(&staged, file.content, file.found.as_ref()),
+                false => staging::write(&staged, file.content, &self.root.join(path)),
             });
             written.map_err(|error| failed("write", &self.root.join(path), &error))?;
         }
@@ -161,15 +171,14 @@ impl Folder {
 
         // The list names a path before it is made, so that a process that is killed leaves none that the next one takes for foreign.
         for path in changed() {
-            owned.files.insert(path.to_owned());
+            owned.files.entry(path.to_owned()).or_default().insert(mark_of(wanted[path].content));
             owned.folders.extend(parents(path).filter(|parent| !self.is_folder(parent)).map(Path::to_owned));
         }
         self.write_list(&owned)?;
         self.staging.begin_change()?;
 
         for path in gone {
-            self.remove(path)?;
-            owned.files.remove(*path);
+            self.remove(path, &owned.files.remove(*path).unwrap_or_default())?;
         }
 
         // A folder is removed after those below it. One that is not empty stays.
@@ -184,16 +193,18 @@ impl Folder {
 
         for path in changed() {
             self.move_in(new, path)?;
+            owned.files.insert(path.to_owned(), [mark_of(wanted[path].content)].into());
         }
         self.write_list(&owned)?;
         self.staging.clear().map(drop)
     }
 
-    fn remove(&self, path: &Path) -> Result<(), String> {
-        // The file may have been replaced by something else, which stays.
+    fn remove(&self, path: &Path, marks: &BTreeSet<String>) -> Result<(), String> {
+        // A file that another program has changed or replaced stays.
         let whole = self.root.join(path);
         let is_inside = path.parent().is_none_or(|parent| self.is_folder(parent));
-        if is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file()) {
+        let is_file = is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file());
+        if is_file && fs::read(&whole).is_ok_and(|content| marks.contains(&mark_of(&content))) {
             fs::remove_file(&whole).map_err(|error| failed("remove", &whole, &error))?;
             report("removed", &whole);
         }
@@ -227,25 +238,32 @@ impl Folder {
 
         let mut owned = Owned::default();
         for entry in bytes.split(|&byte| byte == 0) {
-            match entry.strip_suffix(b"/") {
-                Some(folder) => owned.folders.extend(path_of(folder).map(Path::to_owned)),
-                None => owned.files.extend(path_of(entry).map(Path::to_owned)),
-            }
+            let mut parts = entry.splitn(2, |&byte| byte == b' ');
+            let (Some(mark), Some(Ok(path))) = (parts.next(), parts.next().map(path_of)) else { continue };
+            match String::from_utf8_lossy(mark).into_owned() {
+                mark if mark == FOLDER => owned.folders.insert(path.to_owned()),
+                mark => owned.files.entry(path.to_owned()).or_default().insert(mark),
+            };
         }
         Ok(owned)
     }
 
     fn write_list(&self, owned: &Owned) -> Result<(), String> {
-        let files = owned.files.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"\0"]);
-        let folders = owned.folders.iter().flat_map(|path| [path.as_os_str().as_bytes(), b"/\0"]);
-        let bytes: Vec<u8> = files.chain(folders).flatten().copied().collect();
+        let files = owned.files.iter().flat_map(|(path, marks)| marks.iter().map(move |mark| (mark.as_str(), path)));
+        let entries = files.chain(owned.folders.iter().map(|path| (FOLDER, path)));
+        let parts = entries.flat_map(|(mark, path)| [mark.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"]);
+        let bytes: Vec<u8> = parts.flatten().copied().collect();
 
         let list = self.staging.note(LIST);
         let next = list.with_extension("next");
-        staging::write(&next, &bytes, None)
+        staging::write(&next, &bytes, &list)
             .and_then(|()| fs::rename(&next, &list))
             .map_err(|error| failed("write", &list, &error))
     }
+}
+
+fn mark_of(content: &[u8]) -> String {
+    hex(&Sha256::digest(content)[..16])
 }
 
 /// Returns the path that a key names below the folder.

@@ -19,10 +19,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::interrupt::Interrupt;
 use super::live::Live;
-use crate::child;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
+use crate::{child, notice};
 use file::File;
 use folder::Folder;
 use staging::Staging;
@@ -34,6 +34,12 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The keys below the prefix, without it, and their values.
 type Keys<'a> = [(&'a [u8], &'a [u8])];
+
+/// The files that the flags name.
+enum Place {
+    File { template: PathBuf, to: PathBuf },
+    Folder(PathBuf),
+}
 
 /// The files that are kept up to date.
 enum Target {
@@ -59,14 +65,15 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
 
     let is_once = run.values.is_set("once");
     let given = |name| run.values.given(name).map(|path| PathBuf::from(word::os_string(path)));
-    let target = match (given("to-folder"), given("template"), given("to")) {
-        (Some(folder), None, None) => Target::Folder(Folder::open(&folder, &prefix).map_err(Failure::failed)?),
-        (None, Some(template), Some(to)) => Target::File(File::open(template, &to, &prefix).map_err(Failure::failed)?),
+    let place = match (given("to-folder"), given("template"), given("to")) {
+        (Some(folder), None, None) => Place::Folder(folder),
+        (None, Some(template), Some(to)) => Place::File { template, to },
         (None, Some(template), None) if is_once && given("check").or(given("reload")).is_none() => {
             return print(run, &template, &prefix).await;
         }
         _ => return Err(Failure::arguments("render needs either --to-folder, or --template and --to")),
     };
+    let target = place.open(&prefix).map_err(Failure::failed)?;
 
     let (ending, is_ending) = watch::channel(false);
     let commands = Commands::read(&run.values, is_ending)?;
@@ -89,7 +96,7 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
     if is_once {
         return target.round(&keys(&live, &prefix), &commands).await.map_err(Failure::failed);
     }
-    follow(live, &prefix, &target, &commands).await
+    follow(live.for_state(), &prefix, &place, target, &commands).await
 }
 
 async fn print(mut run: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
@@ -99,12 +106,25 @@ async fn print(mut run: Invocation, template: &Path, prefix: &str) -> Result<(),
 }
 
 /// Runs a round after every change, until the process is asked to end or the cluster refuses the watch.
-async fn follow(mut live: Live, prefix: &str, target: &Target, commands: &Commands) -> Result<(), Failure> {
+async fn follow(
+    mut live: Live,
+    prefix: &str,
+    place: &Place,
+    mut target: Target,
+    commands: &Commands,
+) -> Result<(), Failure> {
     let mut last_error = None;
     loop {
-        let error = target.round(&keys(&live, prefix), commands).await.err();
+        let round = async {
+            // The hidden folder, and with it the lock, is gone if its parent was removed.
+            if !target.staging().is_intact() {
+                target = place.open(prefix)?;
+            }
+            target.round(&keys(&live, prefix), commands).await
+        };
+        let error = round.await.err();
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            eprintln!("Error: {error}");
+            notice::warn(format!("Error: {error}"));
         }
         last_error = error;
 
@@ -129,15 +149,31 @@ fn keys<'a>(live: &'a Live, prefix: &str) -> Vec<(&'a [u8], &'a [u8])> {
     live.keys().iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
 }
 
+impl Place {
+    fn open(&self, prefix: &str) -> Result<Target, String> {
+        match self {
+            Self::File { template, to } => File::open(template.clone(), to, prefix).map(Target::File),
+            Self::Folder(folder) => Folder::open(folder, prefix).map(Target::Folder),
+        }
+    }
+}
+
 impl Target {
+    fn staging(&self) -> &Staging {
+        match self {
+            Self::File(file) => file.staging(),
+            Self::Folder(folder) => folder.staging(),
+        }
+    }
+
     async fn round(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
-        let (written, staging) = match self {
-            Self::File(file) => (file.update(keys, commands).await, file.staging()),
-            Self::Folder(folder) => (folder.update(keys, commands).await, folder.staging()),
+        let written = match self {
+            Self::File(file) => file.update(keys, commands).await,
+            Self::Folder(folder) => folder.update(keys, commands).await,
         };
 
         // An earlier round may have changed files, so the reload is due even if this one has failed.
-        let reloaded = commands.reload_if_due(staging).await;
+        let reloaded = commands.reload_if_due(self.staging()).await;
         match (written, reloaded) {
             (Err(one), Err(other)) => Err(format!("{one}\n{other}")),
             (written, reloaded) => written.and(reloaded),
@@ -148,6 +184,9 @@ impl Target {
 impl Commands {
     fn read(values: &Values, is_ending: watch::Receiver<bool>) -> Result<Self, Failure> {
         let line = |name| match values.given(name) {
+            _ if values.each(name).count() > 1 => {
+                Err(Failure::arguments(format!("--{name} is given twice; join the lines with &&")))
+            }
             Some(line) if line.trim().is_empty() => Err(Failure::arguments(format!("--{name} is empty"))),
             line => Ok(line.map(str::to_owned)),
         };
@@ -184,7 +223,7 @@ impl Commands {
     }
 }
 
-/// Reports a changed file. A reader that has gone is no reason to stop.
+/// Reports a changed file.
 fn report(verb: &str, path: &Path) {
-    let _ = write_out(format!("{verb} {}\n", path.display().to_string().escape_debug()).as_bytes());
+    notice::report(format!("{verb} {}", path.display().to_string().escape_debug()));
 }

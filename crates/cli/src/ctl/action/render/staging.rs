@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{hex, io_text};
+use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
 use sha2::{Digest, Sha256};
 
 /// The beginning of the names of these folders.
@@ -17,10 +18,14 @@ pub(super) const HIDDEN: &str = ".quorate-render-";
 const NEW: &str = "new";
 const RELOAD: &str = "reload";
 
+/// The extended attribute with a file's access control list, and the largest attribute on Linux.
+const ACCESS_LIST: &str = "system.posix_acl_access";
+const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+
 /// A hidden folder that this process has locked.
 pub(super) struct Staging {
     path: PathBuf,
-    _lock: File,
+    lock: File,
 }
 
 impl Staging {
@@ -40,12 +45,18 @@ impl Staging {
 
         let lock = File::open(&path).map_err(|error| failed("open", &path, &error))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path, _lock: lock }),
+            Ok(()) => Ok(Self { path, lock }),
             Err(TryLockError::WouldBlock) => {
                 Err(format!("another process renders the same files in {}", parent.display()))
             }
             Err(TryLockError::Error(error)) => Err(failed("lock", &path, &error)),
         }
+    }
+
+    /// Returns whether the folder that was locked is still at its path.
+    pub(super) fn is_intact(&self) -> bool {
+        let identity = |found: Metadata| (found.dev(), found.ino());
+        fs::symlink_metadata(&self.path).ok().map(identity) == self.lock.metadata().ok().map(identity)
     }
 
     /// Returns the path of a note in the hidden folder.
@@ -61,9 +72,7 @@ impl Staging {
             _ => {}
         }
 
-        // The hidden folder may have been removed together with its parent.
-        let made = DirBuilder::new().mode(0o700).recursive(true).create(&new);
-        made.map_err(|error| failed("create", &new, &error))?;
+        fs::create_dir(&new).map_err(|error| failed("create", &new, &error))?;
         Ok(new)
     }
 
@@ -84,17 +93,24 @@ impl Staging {
     }
 }
 
-/// Writes and syncs a new file. It gets the owner and the permissions of the file that it will replace.
-pub(super) fn write(path: &Path, content: &[u8], replaced: Option<&Metadata>) -> io::Result<()> {
+/// Writes and syncs a new file. It gets the owner and the permissions of the regular file at `replaced`, if there is one.
+pub(super) fn write(path: &Path, content: &[u8], replaced: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     file.write_all(content)?;
 
-    if let Some(replaced) = replaced {
+    if let Some(old) = fs::symlink_metadata(replaced).ok().filter(Metadata::is_file) {
         let own = file.metadata()?;
-        if (own.uid(), own.gid()) != (replaced.uid(), replaced.gid()) {
-            fchown(&file, Some(replaced.uid()), Some(replaced.gid()))?;
+        if (own.uid(), own.gid()) != (old.uid(), old.gid()) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))?;
         }
-        file.set_permissions(replaced.permissions())?;
+
+        // With an access control list, the group's bits of the mode are the list's mask. Alone they would open the file to the group.
+        let mut list = vec![0; ATTRIBUTE_BYTES_MAX];
+        match lgetxattr(replaced, ACCESS_LIST, &mut list[..]) {
+            Ok(length) => fsetxattr(&file, ACCESS_LIST, &list[..length], XattrFlags::empty())?,
+            Err(_) => drop(fremovexattr(&file, ACCESS_LIST)),
+        }
+        file.set_permissions(old.permissions())?;
     }
     file.sync_all()
 }
