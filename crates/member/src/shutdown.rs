@@ -43,7 +43,7 @@ pub struct StopSignals {
 const IGNORED: [i32; 6] = [libc::SIGUSR1, libc::SIGUSR2, libc::SIGALRM, libc::SIGVTALRM, libc::SIGPROF, libc::SIGIO];
 
 /// Makes the process ignore the signals that etcd ignores, such as SIGUSR1. Must be called in a Tokio runtime.
-pub fn pass_over_signals() -> std::io::Result<()> {
+pub fn ignore_signals() -> std::io::Result<()> {
     // Tokio keeps a signal handler installed after its listener is dropped.
     IGNORED.into_iter().try_for_each(|number| signal(SignalKind::from_raw(number)).map(drop))
 }
@@ -51,7 +51,7 @@ pub fn pass_over_signals() -> std::io::Result<()> {
 impl StopSignals {
     /// Catches SIGTERM and SIGINT so that they do not kill the process, and ignores the signals that etcd ignores.
     pub fn listen() -> std::io::Result<Self> {
-        pass_over_signals()?;
+        ignore_signals()?;
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 

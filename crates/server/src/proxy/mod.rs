@@ -11,7 +11,7 @@ use quorate_dns::Srv;
 use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
 use quorate_go_compat::flags_help;
 use quorate_go_compat::urls::host_and_port;
-use quorate_member::shutdown::pass_over_signals;
+use quorate_member::shutdown::ignore_signals;
 use quorate_telemetry::logging;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
@@ -127,7 +127,7 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         Duration::ZERO => RETRY_DELAY_OF_ZERO,
         delay => delay,
     };
-    pass_over_signals().map_err(|error| error.to_string())?;
+    ignore_signals().map_err(|error| error.to_string())?;
     let listener =
         quorate_net::listen::listen_tcp(host, port).map_err(|error| quorate_member::shutdown::reason(&error))?;
     Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;

@@ -7,7 +7,7 @@
 //! - *Near*: watchers in the *near queue* get their next piece of history, first come, first served. This queue holds
 //!   watchers that are only slightly behind, watchers that match many records, and watchers of single keys, whose
 //!   records are found through the key index.
-//! - *Far*: all other watchers use the *shared scan* (`Pass`), a single scan of the log from the lowest requested
+//! - *Far*: all other watchers use the *shared scan* (`SharedScan`), a single scan of the log from the lowest requested
 //!   revision to the newest. A watcher joins the scan at its own start revision and has caught up when the scan ends.
 //!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
 //!   revision, the watcher waits for the next scan.
@@ -62,7 +62,7 @@ struct Sharer<'a> {
 
 /// The state of the scan of the log that is shared by the watchers that are far behind.
 #[derive(Default)]
-pub(super) struct Pass {
+pub(super) struct SharedScan {
     /// The next revision to be read.
     at: i64,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
@@ -98,7 +98,7 @@ impl WatchHub {
     pub(super) fn work(&self) -> bool {
         let mut recent = self.shared.working.lock();
         let swept = self.with(|registry| {
-            registry.is_keeper_called = false;
+            registry.is_history_reader_woken = false;
             registry.sweep()
         });
 
@@ -397,7 +397,7 @@ impl Registry {
             to = from - 1;
         }
         for (from, address) in boarding.into_iter().take(BATCH) {
-            self.set_stage(address, Stage::Passing);
+            self.set_stage(address, Stage::Scanning);
             debug_assert!(from >= at, "nobody gets on behind its beginning");
         }
         if at <= to { Step::Read { from: at, to } } else { Step::Wait }
@@ -408,7 +408,7 @@ impl Registry {
         let mut takers = Vec::new();
         self.lists.passing.visit(&event.key(), &mut |address| takers.push(address));
         for address in takers {
-            self.give(address, event, revision, Stage::Passing);
+            self.give(address, event, revision, Stage::Scanning);
         }
     }
 

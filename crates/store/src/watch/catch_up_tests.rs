@@ -228,8 +228,8 @@ impl Client {
     }
 }
 
-fn work_through(keeper: Option<&HistoryReader>) {
-    while keeper.is_some_and(HistoryReader::work) {}
+fn work_through(history_reader: Option<&HistoryReader>) {
+    while history_reader.is_some_and(HistoryReader::work) {}
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn each_watcher_gets_its_events_once_and_in_order() {
         let mut random = SeededRandom::new(seed);
         let mut world = World::new(&mut random);
         let hub = world.store.reader().watch_hub().clone();
-        let keeper = (seed % 2 == 0).then(|| hub.keep(Arc::new(|| {})));
+        let history_reader = (seed % 2 == 0).then(|| hub.keep(Arc::new(|| {})));
         let mut clients: Vec<Client> = (0..4).map(|_| Client::new(&hub, &mut random)).collect();
         for _ in 0..600 {
             let which = random.below(4) as usize;
@@ -266,14 +266,14 @@ fn each_watcher_gets_its_events_once_and_in_order() {
                     progress.into_iter().for_each(|delivery| client.told(delivery, &world));
                 }
                 11 if random.one_in(4) => client.stream.interval_passed(),
-                12..15 => drop(keeper.as_ref().map(HistoryReader::work)),
+                12..15 => drop(history_reader.as_ref().map(HistoryReader::work)),
                 _ => world.change(&mut random),
             }
         }
-        work_through(keeper.as_ref());
+        work_through(history_reader.as_ref());
         for client in &mut clients {
             while client.take(10_000, &world) {
-                work_through(keeper.as_ref());
+                work_through(history_reader.as_ref());
             }
             for (watch_id, watcher) in &mut client.watchers {
                 assert!(watcher.wanted(&world).is_none(), "watcher {watch_id} misses events: {:?}", watcher.spec);
@@ -281,7 +281,7 @@ fn each_watcher_gets_its_events_once_and_in_order() {
         }
         assert_eq!(hub.slow_watchers(), 0);
         drop(clients);
-        work_through(keeper.as_ref());
+        work_through(history_reader.as_ref());
         assert_eq!((hub.watchers(), hub.streams()), (0, 0));
     }
 }

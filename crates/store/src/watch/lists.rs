@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
-    InStep,
-    /// The watcher was synced until an event found no room. It is still in the `in_step` list, until a sweep moves it.
+    Synced,
+    /// The watcher was synced until an event found no room. It is still in the `synced` list, until a sweep moves it.
     Fallen(i64),
     /// The watcher waits in the near queue, whose watchers get their next piece of history in order of arrival. It
     /// watches a single key, is only slightly behind, or matches many of the records that are read for it.
@@ -22,7 +22,7 @@ pub(super) enum Stage {
     /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
     Far(i64),
     /// The watcher gets its events from the shared scan.
-    Passing,
+    Scanning,
     /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
     Parked { from: i64, turn: u64 },
     /// The watcher's next record is broken, and the watcher waits for the repair.
@@ -34,14 +34,14 @@ pub(super) enum Stage {
 impl Stage {
     /// Returns whether the watcher still needs events that have already been published.
     pub(super) fn is_behind(self) -> bool {
-        !matches!(self, Self::InStep | Self::Ended)
+        !matches!(self, Self::Synced | Self::Ended)
     }
 }
 
 /// The watchers of a hub, grouped by stage.
 #[derive(Default)]
 pub(super) struct Lists {
-    pub(super) in_step: Interests,
+    pub(super) synced: Interests,
     /// Watchers at `Stage::Near`, in order of arrival.
     pub(super) near: BTreeSet<(u64, Address)>,
     /// Watchers that wait for the shared scan, ordered by the next revision that they need.
@@ -55,10 +55,10 @@ impl Lists {
     /// Adds a watcher to the list for `stage`.
     pub(super) fn enter(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
-            Stage::InStep | Stage::Fallen(_) => self.in_step.insert(range, address),
+            Stage::Synced | Stage::Fallen(_) => self.synced.insert(range, address),
             Stage::Near { turn, .. } => drop(self.near.insert((turn, address))),
             Stage::Far(from) => drop(self.far.insert((from, address))),
-            Stage::Passing => self.passing.insert(range, address),
+            Stage::Scanning => self.passing.insert(range, address),
             Stage::Stuck(_) => drop(self.stuck.insert(address)),
             Stage::Parked { .. } | Stage::Ended => {}
         }
@@ -67,10 +67,10 @@ impl Lists {
     /// Removes a watcher from the list for `stage`. Does nothing if the watcher is not in that list.
     pub(super) fn leave(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
-            Stage::InStep | Stage::Fallen(_) => self.in_step.remove(range, address),
+            Stage::Synced | Stage::Fallen(_) => self.synced.remove(range, address),
             Stage::Near { turn, .. } => drop(self.near.remove(&(turn, address))),
             Stage::Far(from) => drop(self.far.remove(&(from, address))),
-            Stage::Passing => self.passing.remove(range, address),
+            Stage::Scanning => self.passing.remove(range, address),
             Stage::Stuck(_) => drop(self.stuck.remove(&address)),
             Stage::Parked { .. } | Stage::Ended => {}
         }

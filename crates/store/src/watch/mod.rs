@@ -1,7 +1,7 @@
 //! The watch hub delivers every change to every watcher of its key: exactly once, in revision order, and with all
 //! events of a transaction together.
 //!
-//! A watcher is either *synced* (`Stage::InStep`) or *behind* (etcd says unsynced). For a synced watcher, the hub puts
+//! A watcher is either *synced* (`Stage::Synced`) or *behind* (etcd says unsynced). For a synced watcher, the hub puts
 //! each event into the queue of the watcher's stream as the change is applied. A watcher that is behind needs the
 //! history from some revision on, which `catch_up` reads from the revision log for many watchers at once.
 //!
@@ -167,7 +167,7 @@ impl WatchHub {
     /// invokes `call`, from any thread, when there is work; `call` must not block. Without a history reader, each
     /// stream reads the history that it needs when it is asked for events.
     pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> HistoryReader {
-        self.shared.registry.lock().keeper = Some(call);
+        self.shared.registry.lock().history_reader = Some(call);
         HistoryReader { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }
     }
 

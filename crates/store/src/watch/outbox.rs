@@ -232,7 +232,7 @@ impl Stream {
             watcher.visiting = event.main;
         }
 
-        let from_history = stage != Stage::InStep;
+        let from_history = stage != Stage::Synced;
         let left_out = if event.deletion { watcher.spec.no_delete } else { watcher.spec.no_put };
         if left_out || event.main < watcher.first {
             return Given::Unwanted;

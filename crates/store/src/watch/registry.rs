@@ -4,12 +4,12 @@
 //! batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. History is read in
 //! [`super::catch_up`], outside the lock.
 //!
-//! A *synced* watcher (`Stage::InStep`) gets events as they are published. A watcher that is behind waits for history,
+//! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind waits for history,
 //! either in the *near queue*, whose watchers are served in order of arrival, or for a scan of the log that the
 //! watchers far behind share.
 
 use super::budget::{Budget, RevisionSize};
-use super::catch_up::Pass;
+use super::catch_up::SharedScan;
 use super::event::EventRecord;
 use super::interests::Address;
 use super::lists::Lists;
@@ -29,7 +29,7 @@ const NEAR_REVISIONS: i64 = 4_096;
 const UNPARKED: usize = 256;
 
 /// Limit on the visits that one publication wastes on watchers that have fallen behind or whose stream is closed.
-/// Beyond it, they are removed from the `in_step` list at once, instead of by a later sweep.
+/// Beyond it, they are removed from the `synced` list at once, instead of by a later sweep.
 const WASTED_VISITS_MAX: usize = 1 << 20;
 
 /// One watcher.
@@ -79,12 +79,12 @@ pub(super) struct Registry {
     next_stream: u64,
     next_generation: u64,
     next_turn: u64,
-    pub(super) pass: Pass,
+    pub(super) pass: SharedScan,
     /// The callback that wakes the history reader, the thread that reads past events for watchers that are behind.
     /// `None` if there is no such thread, in which case each stream reads its own history.
-    pub(super) keeper: Option<Wake>,
+    pub(super) history_reader: Option<Wake>,
     /// Whether the history reader was woken since it began its last turn.
-    pub(super) is_keeper_called: bool,
+    pub(super) is_history_reader_woken: bool,
     /// Wake callbacks to call after the lock is released.
     pub(super) woken: Vec<Wake>,
 }
@@ -129,16 +129,16 @@ impl Registry {
         {
             self.watchers -= closed.watchers.len();
             self.closed.push(ClosedStream { stream, watchers: closed.watchers });
-            self.call_keeper(stream);
+            self.wake_history_reader(stream);
         }
     }
 
     /// Wakes the history reader. If there is no history reader, wakes `stream`, which does the work when it is next
     /// asked for events.
-    fn call_keeper(&mut self, stream: u64) {
-        if let Some(keeper) = &self.keeper {
-            if !std::mem::replace(&mut self.is_keeper_called, true) {
-                self.woken.push(keeper.clone());
+    fn wake_history_reader(&mut self, stream: u64) {
+        if let Some(history_reader) = &self.history_reader {
+            if !std::mem::replace(&mut self.is_history_reader_woken, true) {
+                self.woken.push(history_reader.clone());
             }
         } else if let Some(stream) = self.streams.get_mut(&stream) {
             stream.wake_once(&mut self.woken);
@@ -180,7 +180,7 @@ impl Registry {
         if first <= published {
             self.line_up(address, first);
         } else {
-            self.set_stage(address, Stage::InStep);
+            self.set_stage(address, Stage::Synced);
         }
         Ok((address.watch_id, published))
     }
@@ -245,7 +245,7 @@ impl Registry {
         let is_near = is_single || is_dense || self.published - from < NEAR_REVISIONS;
         let stage = if is_near { Stage::Near { from, turn: self.turn() } } else { Stage::Far(from) };
         self.set_stage(address, stage);
-        self.call_keeper(address.stream);
+        self.wake_history_reader(address.stream);
     }
 
     /// Parks a watcher until its stream next takes from the queue. The watcher then resumes at revision `from`.
@@ -268,7 +268,7 @@ impl Registry {
 
     /// Switches a watcher that has caught up to getting events as they are published.
     pub(super) fn join(&mut self, address: Address) {
-        self.set_stage(address, Stage::InStep);
+        self.set_stage(address, Stage::Synced);
         let published = self.published;
         let stream = self.streams.get_mut(&address.stream);
         if let Some(watcher) = stream.and_then(|stream| stream.watchers.get_mut(&address.watch_id)) {
@@ -318,7 +318,7 @@ impl Registry {
 
                 // The history reader's sweep checks for stale queues. No stream has the id 0.
                 if self.budget.is_check_due() {
-                    self.call_keeper(0);
+                    self.wake_history_reader(0);
                 }
             }
             None if revision > self.published => self.leave_behind(revision),
@@ -333,10 +333,10 @@ impl Registry {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
         let fallen_before = fallen.len();
         let mut wasted = 0;
-        lists.in_step.visit(&event.key(), &mut |address| {
+        lists.synced.visit(&event.key(), &mut |address| {
             // The watchers of a closed stream stay in the list until a sweep removes them.
             let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
-            match stream.give(address.watch_id, event, revision, Stage::InStep, budget) {
+            match stream.give(address.watch_id, event, revision, Stage::Synced, budget) {
                 Given::Taken => stream.wake_once(woken),
                 Given::Unwanted => {}
                 Given::Elsewhere => wasted += 1,
@@ -351,12 +351,12 @@ impl Registry {
 
         if let Some(address) = fallen[fallen_before..].first() {
             let stream = address.stream;
-            self.call_keeper(stream);
+            self.wake_history_reader(stream);
         }
         wasted
     }
 
-    /// Removes all watchers from the `in_step` list that have fallen behind or whose stream is closed.
+    /// Removes all watchers from the `synced` list that have fallen behind or whose stream is closed.
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {
@@ -371,9 +371,9 @@ impl Registry {
     fn leave_behind(&mut self, revision: i64) {
         let missed = self.published + 1;
         self.published = revision;
-        for address in self.lists.in_step.all() {
+        for address in self.lists.synced.all() {
             let Some(watcher) = self.watcher(address) else { continue };
-            if watcher.stage == Stage::InStep && watcher.first <= revision {
+            if watcher.stage == Stage::Synced && watcher.first <= revision {
                 let from = missed.max(watcher.first);
                 self.line_up(address, from);
             }
@@ -472,7 +472,7 @@ impl Registry {
         let (mut quiet, mut last, mut seen) = (Vec::new(), None, 0);
         for (&watch_id, watcher) in stream.watchers.range_mut(from..).take(BATCH) {
             let was_active = std::mem::replace(&mut watcher.active, false) || watcher.queued > 0;
-            let has_everything = watcher.stage == Stage::InStep && watcher.spec.start_revision <= published;
+            let has_everything = watcher.stage == Stage::Synced && watcher.spec.start_revision <= published;
             if watcher.spec.progress_notify && !was_active && has_everything {
                 quiet.push(watch_id);
             }
@@ -496,7 +496,7 @@ impl Registry {
                 // The watcher enters the near queue directly. Otherwise a watcher that often fills the queue would have
                 // to wait for the shared scan each time.
                 self.set_stage(address, Stage::Near { from, turn });
-                self.call_keeper(stream_id);
+                self.wake_history_reader(stream_id);
             }
         }
     }

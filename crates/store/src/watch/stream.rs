@@ -19,11 +19,11 @@ pub struct WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        let has_keeper = self.hub.with(|registry| {
+        let has_history_reader = self.hub.with(|registry| {
             registry.close(self.id);
-            registry.keeper.is_some()
+            registry.history_reader.is_some()
         });
-        while !has_keeper && self.hub.with(Registry::sweep) {}
+        while !has_history_reader && self.hub.with(Registry::sweep) {}
     }
 }
 
@@ -231,7 +231,7 @@ impl Registry {
         // Wake the stream again if it has more to do. Otherwise a pending progress request may get its reply.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
         let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
-        taking.must_work = self.keeper.is_none() && waits_for_history;
+        taking.must_work = self.history_reader.is_none() && waits_for_history;
         if stream.has_more() || taking.must_work {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {

@@ -144,7 +144,7 @@ fn costs(watchers: usize, range: fn(usize) -> KeyRange, per_stream: usize) -> [u
             }
         }
     });
-    assert_eq!((registry.watchers(), registry.lists.in_step.all().len()), (0, 0));
+    assert_eq!((registry.watchers(), registry.lists.synced.all().len()), (0, 0));
     [joining, put, closing]
 }
 
@@ -232,7 +232,7 @@ fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
     const RECORDS: usize = 20_000;
     let store = store_with(RECORDS);
     let hub = store.reader().watch_hub().clone();
-    let keeper = hub.keep(Arc::new(|| {}));
+    let history_reader = hub.keep(Arc::new(|| {}));
     for watchers in [1, 10, 1_000] {
         let streams: Vec<_> = (0..watchers)
             .map(|number| {
@@ -245,7 +245,7 @@ fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
         let mut turns = 0;
         let (steps, ()) = steps_of(|| {
             while {
-                let (held, more) = steps_of(|| keeper.work());
+                let (held, more) = steps_of(|| history_reader.work());
                 assert!(held < 200_000, "a turn of {held} steps");
                 more
             } {
@@ -257,7 +257,7 @@ fn watchers_that_begin_in_the_past_share_one_pass_over_the_log() {
         assert!(steps < most as u64, "{steps} steps for {watchers} watchers");
         assert!(turns > 3, "others run in between");
         drop(streams);
-        while keeper.work() {}
+        while history_reader.work() {}
     }
 }
 
