@@ -286,6 +286,11 @@ impl MemberHandle {
         self.inner.parts.status.term()
     }
 
+    /// Returns whether the store is known to have every acknowledged write, so that [`Self::read_barrier`] would return at once.
+    pub fn is_up_to_date(&self) -> bool {
+        self.inner.parts.status.is_newest()
+    }
+
     /// Returns whether this member is a learner. Every call checks that, so this method takes no lock.
     pub fn is_learner(&self) -> bool {
         self.inner.parts.status.is_learner()

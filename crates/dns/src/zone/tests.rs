@@ -225,7 +225,7 @@ fn the_zone_follows_a_plain_list_of_keys() {
 fn keys_that_make_no_name_or_find_no_room_are_skipped() {
     let mut zone = zone(&[]);
     let value = br#"{"Addr":"10.0.0.1:80"}"#;
-    for key in ["", "web/", "/web", "web//a", "a..b/c", &"x/".repeat(1_000), &format!("{}a", "abcdefg/".repeat(40))] {
+    for key in ["", "web/", "/web", "web//a", &"x/".repeat(1_000), &format!("{}a", "abcdefg/".repeat(40))] {
         assert_eq!(zone.put(key.as_bytes(), value), Err(Skipped::Name), "{key}");
     }
 

@@ -2,7 +2,7 @@
 
 use super::action::{Action, Arrival};
 use super::{auth, backup, cluster, downgrade, election, health, kv, lease, lock, maintenance, snapshot};
-use crate::request::{Authorized, Freshness, Reply, Request};
+use crate::request::{Authorized, Freshness, Origin, Reply, Request};
 use bytes::Bytes;
 use quorate_net::grpc::failure::STOPPED;
 use quorate_net::grpc::request::{decode, decode_checked};
@@ -20,14 +20,17 @@ pub(super) async fn decode_and_authorize<M: Action>(
     bytes: Bytes,
 ) -> Result<(Authorized, M), Status> {
     let arrival = Arrival { request, method, bytes: bytes.len() };
-    let admitted = request.origin().reserve_decoding(method, &bytes, request.gate().txn_levels_max()).await;
-    if let Some(decoded) = admitted.map_err(|status| malformed(method, status))? {
-        request.keep(decoded);
+    let decoded_bytes = Origin::decoded_bytes(method, &bytes, request.gate().txn_levels_max());
+    if let Some(decoded_bytes) = decoded_bytes.map_err(|status| malformed(method, status))? {
+        request.keep(request.origin().reserve_decoding(decoded_bytes).await?);
     }
     let message: M = decode_checked(bytes).map_err(|status| malformed(method, status))?;
 
     let (act, freshness) = message.needs(&arrival).map_err(|status| failed(method, status))?;
-    let call = request.authorize(act, freshness).await.map_err(|status| failed(method, status))?;
+    let call = match request.authorize_at_once(act, freshness) {
+        Some(call) => call,
+        None => request.authorize(act, freshness).await.map_err(|status| failed(method, status))?,
+    };
     Ok((call, message))
 }
 

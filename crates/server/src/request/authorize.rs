@@ -53,6 +53,14 @@ impl Request {
         }
     }
 
+    /// Returns the result of [`Self::authorize`] if authentication is off and the request has nothing to wait for. This spares the
+    /// most frequent calls a future.
+    pub(crate) fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
+        let handle = &self.gate.handle;
+        let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
+        if is_fresh && !handle.reader().auth_enabled() { self.try_authorize(act).ok() } else { None }
+    }
+
     /// Repeats a failed authorization after a read barrier, if stale state on this member may have caused the refusal.
     async fn authorize_again(
         self: &Arc<Self>,

@@ -69,27 +69,25 @@ impl Origin {
         MessageReader::new(body, bytes_max, encoding).within(self.connection.clone())
     }
 
-    /// Checks a message's structure, and waits until the message may be decoded. Returns the memory permit for the
-    /// decoded message and its copies, which can be a hundred times larger than the encoded message. A small message
-    /// needs no permit.
-    pub(crate) async fn reserve_decoding(
-        &self,
+    /// Checks a message's structure. Returns the memory of the decoded message and its copies, which can be a hundred times larger
+    /// than the encoded message, or `None` if it is so small that it needs no permit.
+    pub(crate) fn decoded_bytes(
         method: Method,
         message: &[u8],
         txn_levels_max: usize,
-    ) -> Result<Option<MemoryPermit>, Status> {
+    ) -> Result<Option<usize>, Status> {
         let copies = if method.service() == Method::Put.service() { 0 } else { COPIES };
         let bytes = check(message, method.shape(), txn_levels_max)? + copies * message.len();
-        if bytes <= SMALL_BYTES {
-            return Ok(None);
-        }
+        Ok((bytes > SMALL_BYTES).then_some(bytes))
+    }
 
-        // Wait for the connection's turn before taking the permit, because the memory is not needed until decoding
-        // starts.
+    /// Waits until a message may be decoded, and returns the permit for its [`Self::decoded_bytes`].
+    pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
+        // The turn comes first, because the memory is not needed until decoding starts.
         if bytes as u64 >= LARGE_BYTES {
             turns::next(self.connection.number()).await;
             turns::made(bytes as u64);
         }
-        self.connection.hold_request(bytes).map(Some).ok_or(NO_ROOM)
+        self.connection.hold_request(bytes).ok_or(NO_ROOM)
     }
 }

@@ -72,7 +72,10 @@ pub(super) async fn answer(
 
             // All clients share the proxy's connections to the members. So a client is charged twice what a member charges, and
             // runs out of room here before the proxy does there.
-            let decoded = origin.reserve_decoding(method, &message, TXN_LEVELS_MAX).await?;
+            let decoded = match Origin::decoded_bytes(method, &message, TXN_LEVELS_MAX)? {
+                Some(bytes) => Some(origin.reserve_decoding(bytes).await?),
+                None => None,
+            };
             let copies = connection
                 .hold_request(message.len() + decoded.as_ref().map_or(0, MemoryPermit::amount))
                 .ok_or(NO_ROOM)?;
