@@ -3,12 +3,15 @@
 //! Not here: when they run. The invariants: a child writes to this process's outputs, and has nothing on its input; one that is to
 //! end takes with it what it started.
 
+use std::convert::Infallible;
+use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitOptions, child_subreaper, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
 
 use quorate_go_compat::word;
 use quorate_go_compat::{duration_text, io_text};
@@ -84,22 +87,33 @@ pub(crate) async fn supervise(
     let [program, ..] = words else { return Ok(true) };
     let mut child = start(words, variables)?;
 
+    let pid = pid_of(&child);
     let mut family = Vec::new();
     let ended = async {
-        tokio::select! {
-            status = child.wait() => return status,
-            () = asked => {}
-        }
-        family.extend(pid_of(&child).into_iter().flat_map(Process::below));
-        terminate(&child);
-        let status = child.wait().await;
+        let status = tokio::select! {
+            biased;
+            () = asked => {
+                family.extend(family_of(&child));
+                terminate(&child);
+                child.wait().await
+            }
+            // A signal to the whole group can end the child before this process has seen it.
+            status = child.wait() => match status {
+                Ok(status) if status.signal().is_some() => Ok(status),
+                status => return status,
+            },
+        };
+        family.extend(family_of(&child));
 
         // A shell ends at the signal without passing it on, and the program that it runs would go on working.
+        family.sort_by_key(|process| process.pid.as_raw_nonzero());
+        family.dedup_by_key(|process| process.pid);
         family.iter().for_each(|process| process.send(Signal::TERM));
         all_ended(&family).await;
         status
     };
     tokio::select! {
+        never = reap_orphans(pid) => match never {},
         status = ended => check_status(program, status).map(|()| true),
         () = over => {
             end_all(&mut child, family).await;
@@ -166,7 +180,7 @@ fn pid_of(child: &Child) -> Option<Pid> {
 /// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
 /// that it is known to have started, even if it has ended since.
 async fn end_all(child: &mut Child, mut family: Vec<Process>) {
-    family.extend(pid_of(child).into_iter().flat_map(Process::below));
+    family.extend(family_of(child));
     for process in &family {
         process.send(Signal::TERM);
     }
@@ -184,6 +198,40 @@ async fn end_all(child: &mut Child, mut family: Vec<Process>) {
         }
         let _ = child.kill().await;
     }
+}
+
+/// Makes this process the parent of every descendant whose own parent ends, so that none escapes when the child is ended. Only a
+/// process that runs a single command may call this.
+pub(crate) fn adopt_orphans() {
+    let _ = set_child_subreaper(Some(getpid()));
+}
+
+fn adopts_orphans() -> bool {
+    child_subreaper().is_ok_and(|pid| pid.is_some())
+}
+
+/// Returns the processes that a child has started, as far as they can be found.
+fn family_of(child: &Child) -> Vec<Process> {
+    let own = pid_of(child);
+    let root = if adopts_orphans() { Some(getpid()) } else { own };
+    root.into_iter().flat_map(Process::below).filter(|process| Some(process.pid) != own).collect()
+}
+
+/// Collects the exit codes of adopted processes, which would otherwise stay as zombies.
+async fn reap_orphans(child: Option<Pid>) -> Infallible {
+    if let Some(Ok(mut ends)) = adopts_orphans().then(|| signal(SignalKind::child())) {
+        while ends.recv().await.is_some() {
+            // The call fails for every process that is not a child of this one.
+            for pid in all_pids().filter_map(Pid::from_raw).filter(|&pid| Some(pid) != child) {
+                let _ = waitpid(Some(pid), WaitOptions::NOHANG);
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+fn all_pids() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 async fn all_ended(family: &[Process]) {
@@ -213,9 +261,7 @@ impl Process {
 
     /// All that a process started, and what those started.
     fn below(root: Pid) -> Vec<Self> {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let all: Vec<Self> =
-            entries.filter_map(|entry| Self::read(entry.file_name().to_str()?.parse().ok()?)).collect();
+        let all: Vec<Self> = all_pids().filter_map(Self::read).collect();
         let mut found: Vec<Self> = Vec::new();
         let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
@@ -239,7 +285,6 @@ impl Process {
 }
 
 pub(crate) fn status_text(status: ExitStatus) -> String {
-    use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => match usize::try_from(signal).ok().and_then(|signal| SIGNALS.get(signal)) {

@@ -4,7 +4,7 @@
 //! of CoreDNS's etcd plugin. Clients choose keys and values, so only checked names and addresses leave this module.
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::fmt;
 use std::net::IpAddr;
 
@@ -60,27 +60,18 @@ pub enum Malformed {
     TooLarge,
 }
 
-/// Both forms of a value. Go reads the names of fields in any letter case, so both usual spellings count.
+/// Both forms of a value.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Stored {
-    #[serde(alias = "Addr")]
     addr: String,
-    #[serde(alias = "Metadata")]
     metadata: Value,
-    #[serde(alias = "Host")]
     host: String,
-    #[serde(alias = "Port")]
     port: u16,
-    #[serde(alias = "Priority")]
     priority: u16,
-    #[serde(alias = "Weight")]
     weight: u16,
-    #[serde(alias = "Text")]
     text: String,
-    #[serde(alias = "Mail")]
     mail: bool,
-    #[serde(alias = "TTL", alias = "Ttl")]
     ttl: u32,
 }
 
@@ -93,10 +84,12 @@ impl Instance {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Malformed::TooLarge);
         }
-        // Serde would also read an array into a struct.
-        let object = Some(value).filter(|value| value.trim_ascii_start().starts_with(b"{"));
-        let stored: Stored = object.and_then(|value| serde_json::from_slice(value).ok()).ok_or(Malformed::Form)?;
 
+        // Go reads the names of fields in any letter case, and takes null for a missing value.
+        let fields: Map<String, Value> = serde_json::from_slice(value).map_err(|_| Malformed::Form)?;
+        let given = fields.into_iter().filter(|(_, value)| !value.is_null());
+        let fields = given.map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+        let stored = Stored::deserialize(Value::Object(fields)).map_err(|_| Malformed::Form)?;
         if stored.text.len() > TEXT_BYTES_MAX {
             return Err(Malformed::TooLarge);
         }
@@ -194,7 +187,7 @@ mod tests {
             (r#"{"Addr":"Web.Example.com.:8080"}"#, "web.example.com 8080"),
             (r#"{"Addr":"https://10.0.0.7/api"}"#, "10.0.0.7 443"),
             (r#"{"host":"10.0.0.7","port":80,"group":"a"}"#, "10.0.0.7 80"),
-            (r#" {"Host":"::ffff:10.0.0.7"}"#, "10.0.0.7 0"),
+            (r#" {"HOST":"::ffff:10.0.0.7","text":null}"#, "10.0.0.7 0"),
         ] {
             assert_eq!(address(value).as_deref(), Ok(expected), "{value}");
         }

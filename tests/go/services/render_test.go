@@ -76,10 +76,10 @@ func TestAFolderHoldsOnlyItsKeysAndSparesOtherFiles(t *testing.T) {
 	s.holds("out/a", "\x00\xff", "out/d/e/f", "deep", "out/shared/x", "x")
 
 	for _, key := range []string{"../outside/file", "/" + s.path("outside/file"), "d/../../outside/file", "link/file", "link/new", "file-link", "foreign", "shared",
-		"a/b", "nul\x00", ".quorate-render-x/written", strings.Repeat("n", 256)} {
+		"a/b", "d", "nul\x00", ".quorate-render-x/written", strings.Repeat("n", 256)} {
 		s.put("app/"+key, "theirs", "app/z", key)
 		once(1, "is skipped")
-		s.holds("outside/file", "mine", "outside/new", absent, "out/foreign", "mine", "out/z", key)
+		s.holds("outside/file", "mine", "outside/new", absent, "out/foreign", "mine", "out/z", key, "out/a", "\x00\xff", "out/d/e/f", "deep")
 		_, err := s.client.Delete(t.Context(), "app/"+key)
 		Must(t, err)
 	}
@@ -179,7 +179,7 @@ func TestAFolderAdoptsEqualFilesSparesChangedOnesAndComesBack(t *testing.T) {
 
 	s.write("out/changed", "mine")
 	s.delete("app/changed")
-	s.put("app/equal", "2")
+	s.put("app/equal", "2", "app/changed/below", "2")
 	s.awaitFile("out/equal", "2")
 	s.holds("out/changed", "mine")
 

@@ -2,6 +2,8 @@ package services
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -86,14 +88,21 @@ func TestObserveRunsItsCommandAtEachChange(t *testing.T) {
 
 // A shell ends at SIGTERM and leaves its program running. The next leader must not start beside that program.
 func TestALeaderResignsWhenAllOfItsCommandHasEnded(t *testing.T) {
-	s := newScene(t)
-	s.write("job", "trap 'sleep 0.3; echo stops >> log; exit' TERM; echo one >> log; while :; do sleep 0.05; done")
-	one := s.start("elect", "e", "one", "--", "sh", "-c", "sh job; true")
-	s.awaitFile("log", "one\n")
-	s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
-	s.awaitCount("e/", 2)
-	one.Process.Signal(syscall.SIGTERM)
-	s.awaitFile("log", "one\nstops\ntwo\n")
+	for name, stop := range map[string]func(pid int) error{
+		"the process": func(pid int) error { return syscall.Kill(pid, syscall.SIGHUP) },
+		"its group":   func(pid int) error { return syscall.Kill(-pid, syscall.SIGTERM) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.write("job", "trap 'trap \"\" TERM; sleep 0.3; echo stops >> log; exit' TERM; echo one >> log; while :; do sleep 0.05; done")
+			one := s.start("elect", "e", "one", "--", "sh", "-c", "sh job; true")
+			s.awaitFile("log", "one\n")
+			s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
+			s.awaitCount("e/", 2)
+			Must(t, stop(one.Process.Pid))
+			s.awaitFile("log", "one\nstops\ntwo\n")
+		})
+	}
 }
 
 func TestALockIsTakenAfterAnOutageThatIsLongerThanItsTTL(t *testing.T) {
@@ -118,19 +127,41 @@ func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
 	lead := start("elect", "e", "a", "--ttl=6", "--", "sleep", "600")
 	listed := start("register", "services/web", "a", "a:1", "--ttl=600", "--check-interval=50ms", "--check-command=test ! -e down")
 	s.awaitCount("e/", 1)
-	s.awaitCount("services/", 1)
+	start("register", "services/kept", "a", "a:1", "--ttl=6")
+	s.awaitCount("services/", 2)
+	next := start("elect", "e", "b", "--ttl=6", "--", "echo", "leads")
+	s.awaitCount("e/", 2)
 
 	hangs.Pause()
 	s.write("down", "")
-	s.after(listed, "withdrawn", 1, 0)
+	s.after(listed, "withdrawn", 1, 1)
 
-	// A lease that is granted now, with a longer TTL, ends after the leader's would have.
-	lease, err := s.client.Grant(t.Context(), 7)
-	Must(t, err)
-	_, err = s.client.Put(t.Context(), "clock", "", clientv3.WithLease(lease.ID))
-	Must(t, err)
-	s.awaitCount("clock", 0)
-	if lead.hasEnded() || s.count("e/") != 1 {
-		t.Errorf("the leader has lost its session: %s", lead.said.Text())
+	s.delete("services/kept")
+	s.awaitCount("services/kept", 1)
+	s.outwait(7)
+	if lead.hasEnded() || s.count("e/") != 2 {
+		t.Errorf("a candidate has lost its session: %s%s", lead.said.Text(), next.said.Text())
 	}
+	lead.Process.Signal(syscall.SIGTERM)
+	next.endsWith(0, "leads")
+}
+
+// outwait returns when the cluster has ended a lease of this TTL. Every older lease with a shorter one has then ended, unless it was renewed.
+func (s *scene) outwait(seconds int64) {
+	s.t.Helper()
+	lease, err := s.client.Grant(s.t.Context(), seconds)
+	Must(s.t, err)
+	_, err = s.client.Put(s.t.Context(), "clock", "", clientv3.WithLease(lease.ID))
+	Must(s.t, err)
+	s.awaitCount("clock", 0)
+}
+
+func TestASessionOutlivesItsToken(t *testing.T) {
+	key := filepath.Join(t.TempDir(), "key")
+	Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
+	s := newScene(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,ttl=3s,priv-key="+key)
+	for _, line := range []string{"user add root:r", "user grant-role root root", "auth enable"} {
+		s.run(0, "", strings.Fields(line)...)
+	}
+	s.run(0, "held", "--user=root:r", "lock", "l", "--ttl=5", "--", "sh", "-c", "sleep 9; echo held")
 }

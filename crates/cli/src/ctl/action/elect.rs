@@ -67,19 +67,18 @@ async fn campaign(
     command: &[String],
 ) -> Result<(), Failure> {
     let mut session = Session::start(client, ttl_seconds).await?;
-    let mut client = session.client();
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
-        turn = await_turn(&mut client, name, &mut session, proposal, None) => turn,
+        turn = await_turn(name, &mut session, proposal, None) => turn,
         () = interrupt.wait() => Err(canceled()),
     };
 
     let result = match turn {
         Ok(Some((place, _))) if !command.is_empty() => {
-            run_command(&mut client, &mut session, &place, command, interrupt.terminated(), Some(expired())).await
+            run_command(&mut session, &place, command, interrupt.terminated(), Some(expired())).await
         }
         Ok(Some((place, own))) => match printer.print(Printable::Get(&own)) {
-            Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
+            Ok(()) => hold(&mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
         Ok(None) => Err(expired()),

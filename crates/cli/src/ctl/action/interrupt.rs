@@ -31,10 +31,22 @@ impl Interrupt {
         }
     }
 
-    /// Waits for the signal that comes to this process alone. What a terminal sends comes to its children, too.
+    /// Waits for a signal that must be passed on to a child. That leaves out Ctrl-C, which a terminal sends to the child, too.
     pub(crate) async fn terminated(&mut self) {
-        self.terminate.recv().await;
+        // SIGHUP would end this process and leave its child running, unless `nohup` has made it harmless.
+        let hangup = (!is_ignored(SignalKind::hangup())).then(|| signal(SignalKind::hangup()).ok()).flatten();
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            Some(()) = async { hangup?.recv().await } => {}
+        }
     }
+}
+
+/// Returns whether this process ignores a signal, as far as Linux shows that.
+fn is_ignored(kind: SignalKind) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask >> (kind.as_raw_value() - 1) & 1 == 1)
 }
 
 /// Returns when the process was asked to end.

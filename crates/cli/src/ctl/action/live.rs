@@ -101,6 +101,7 @@ impl Live {
                 return Err(Failure::new(failure::INTERRUPTED, reason));
             }
             if reply.events.is_empty() {
+                self.client = self.watch.client();
                 self.is_resumed = true;
                 continue;
             }

@@ -7,7 +7,7 @@
 use super::interrupt::Interrupt;
 use super::queue::{await_turn, leave};
 use crate::child;
-use crate::ctl::client::{Client, Session, before};
+use crate::ctl::client::{Session, before};
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::invocation::OWN_PROGRAM;
@@ -35,23 +35,22 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
     let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
     let mut session = before(last, Session::start(client, ttl_seconds)).await??;
-    let mut client = session.client();
     let mut interrupt = Interrupt::listen()?;
     let turn = tokio::select! {
-        turn = before(last, await_turn(&mut client, &name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
+        turn = before(last, await_turn(&name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
         () = interrupt.wait() => Err(canceled()),
     };
 
     let result = match turn {
         Ok(Some((place, own))) if command.is_empty() => match printer.print(Printable::Get(&own)) {
-            Ok(()) => hold(&mut client, &mut session, &mut interrupt, &place, expired()).await,
+            Ok(()) => hold(&mut session, &mut interrupt, &place, expired()).await,
             unread => unread,
         },
         Ok(Some((place, _))) => {
             let lost = stops_command.then(expired);
             let asked =
                 async { if stops_command { interrupt.terminated().await } else { std::future::pending().await } };
-            run_command(&mut client, &mut session, &place, &command, asked, lost).await
+            run_command(&mut session, &place, &command, asked, lost).await
         }
         Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),
@@ -68,14 +67,13 @@ pub(crate) fn canceled() -> Failure {
 
 /// Keeps the lock until interrupted.
 pub(super) async fn hold(
-    client: &mut Client,
     session: &mut Session,
     interrupt: &mut Interrupt,
     place: &Place,
     lost: Failure,
 ) -> Result<(), Failure> {
     tokio::select! {
-        () = interrupt.wait() => Ok(leave(client, place).await?),
+        () = interrupt.wait() => Ok(leave(&mut session.client(), place).await?),
         () = session.lost() => Err(lost),
     }
 }
@@ -83,7 +81,6 @@ pub(super) async fn hold(
 /// Keeps the turn until the command is done. The command gets SIGTERM when `asked` is ready. If there is a failure for a `lost`
 /// session, that loss ends the command; otherwise it runs on, as under etcdctl.
 pub(super) async fn run_command(
-    client: &mut Client,
     session: &mut Session,
     place: &Place,
     command: &[String],
@@ -94,12 +91,15 @@ pub(super) async fn run_command(
     let variables = [("ETCD_LOCK_KEY", key.clone()), ("ETCD_LOCK_REV", place.revision.to_string())];
     let over = async { if lost.is_some() { session.lost().await } else { std::future::pending().await } };
 
+    if lost.is_some() {
+        child::adopt_orphans();
+    }
     let ran = child::supervise(command, &variables, asked, over).await;
     if let (Ok(false), Some(lost)) = (&ran, lost) {
         return Err(lost);
     }
 
-    if let Err(error) = leave(client, place).await {
+    if let Err(error) = leave(&mut session.client(), place).await {
         // What was done is done, whoever hears of it.
         eprintln!("{key} is free when its lease has ended: {}", error.message);
     }

@@ -45,29 +45,34 @@ impl Changes for Watch {
 /// The server's refusal, or no answer. Or another client still has the turn at the deadline. A turn that is free is
 /// taken even after the deadline.
 pub(crate) async fn await_turn(
-    client: &mut Client,
     name: &str,
     session: &mut Session,
     value: &str,
     deadline: Deadline,
 ) -> Result<Option<(Place, RangeResponse)>, Failure> {
     let (queue, lease) = (Queue::new(&word::bytes(name)), session.lease);
-    let waiting = async {
-        let place = take(client, queue.key(lease), value, lease).await?;
+    let wait_at = async |mut client: Client| {
+        let place = take(&mut client, queue.key(lease), value, lease).await?;
         if let Some(deadline) = deadline
-            && timeout_at(deadline, place.await_turn(&queue, client)).await.is_err()
+            && timeout_at(deadline, place.await_turn(&queue, &mut client)).await.is_err()
             && client.read(queue.oldest()).await?.kvs.first().is_some_and(|first| first.key != place.key)
         {
             return Err(Failure::new(failure::HELD, format!("another client holds {name}")));
         }
 
-        let own = place.await_turn(&queue, client).await?;
+        let own = place.await_turn(&queue, &mut client).await?;
         Ok::<_, Failure>(own.map(|own| (place, own)))
     };
-    let turn = tokio::select! {
-        turn = waiting => turn?,
-        () = session.lost() => None,
+
+    // The wait follows the renewals to another member. A place that hung at the old one would keep all later clients waiting.
+    let turn = loop {
+        tokio::select! {
+            () = session.moved() => {}
+            turn = wait_at(session.client()) => break turn?,
+            () = session.lost() => break None,
+        }
     };
+
     // This process may have stood still since the server answered.
     Ok(turn.filter(|_| session.is_certain()))
 }

@@ -45,17 +45,29 @@ impl KeepAlive {
     /// # Errors
     /// What the server said, or that the deadline passed.
     pub(crate) async fn renew(&mut self, deadline: Deadline) -> Result<pb::LeaseKeepAliveResponse, CallError> {
-        let renewed = before(deadline, self.renew_over_stream()).await.and_then(|renewed| renewed);
+        let renewed = before(deadline, self.renew_logged_in()).await.and_then(|renewed| renewed);
         if renewed.is_err() {
             self.stream = None;
         }
         renewed
     }
 
+    /// A lease can outlive the token with which it was granted, so a refused token is replaced once.
+    async fn renew_logged_in(&mut self) -> Result<pb::LeaseKeepAliveResponse, CallError> {
+        let error = match self.renew_over_stream().await {
+            Err(error) => error,
+            renewed => return renewed,
+        };
+
+        self.stream = None;
+        self.client.renew_token(error).await?;
+        self.renew_over_stream().await
+    }
+
     async fn renew_over_stream(&mut self) -> Result<pb::LeaseKeepAliveResponse, CallError> {
         let request = pb::LeaseKeepAliveRequest { id: self.lease };
         self.client.measure(&request)?;
-        let (requests, replies) = match &mut self.stream {
+        let (_, replies) = match &mut self.stream {
             Some(stream) => {
                 let ended = stream.0.send(request).await.is_err();
                 if ended {
@@ -75,7 +87,6 @@ impl KeepAlive {
                 self.stream.insert((requests, replies))
             }
         };
-        debug_assert!(!requests.is_closed());
         match replies.message().await {
             Ok(Some(reply)) => Ok(reply),
             Ok(None) => Err(ended_error()),
@@ -90,7 +101,8 @@ fn ended_error() -> CallError {
 
 /// A lease that lives as long as this process, and no longer than this value.
 pub(crate) struct Session {
-    client: Client,
+    /// A client of the member that has answered last.
+    client: watch::Receiver<Client>,
     /// The lease's ID.
     pub(crate) lease: i64,
     ttl: Duration,
@@ -123,13 +135,26 @@ impl Session {
         }
 
         let (certain, ends) = watch::channel(asked + kept(ttl));
-        let renewing = tokio::spawn(renew_until_lost(keep_alive, ttl, certain));
+        let (moves, client) = watch::channel(client);
+        let renewing = tokio::spawn(renew_until_lost(keep_alive, ttl, certain, moves));
         Ok(Self { client, lease: granted.id, ttl, renewing, ends, is_over: false })
     }
 
-    /// Returns a client of the member that granted the lease, which is known to work.
+    /// Returns a client of the member that has last granted or renewed the lease.
     pub(crate) fn client(&self) -> Client {
-        self.client.clone()
+        self.client.borrow().clone()
+    }
+
+    /// Returns a future that is ready when the renewals have turned to another member.
+    pub(crate) fn moved(&self) -> impl Future<Output = ()> + use<> {
+        let mut client = self.client.clone();
+        client.mark_unchanged();
+        async move {
+            // The renewals have ended if this fails, which `lost` reports.
+            if client.changed().await.is_err() {
+                std::future::pending().await
+            }
+        }
     }
 
     /// Whether the lease lives for certain at this moment. Asks the clock: a process that stood still knows it before its tasks do.
@@ -165,7 +190,7 @@ impl Session {
                 revoked => revoked.map(drop),
             }
         };
-        hedged(&self.client, HEDGE_DELAY, revoke(self.client.clone()), revoke).await
+        hedged(&self.client(), HEDGE_DELAY, revoke(self.client()), revoke).await
     }
 }
 
@@ -208,7 +233,12 @@ fn kept(ttl: Duration) -> Duration {
 
 /// Renews three times per TTL, and notes until when the lease is certain; ends when it is gone, or when that time is over without a
 /// renewal.
-async fn renew_until_lost(mut keep_alive: KeepAlive, ttl: Duration, certain: watch::Sender<Instant>) {
+async fn renew_until_lost(
+    mut keep_alive: KeepAlive,
+    ttl: Duration,
+    certain: watch::Sender<Instant>,
+    moves: watch::Sender<Client>,
+) {
     loop {
         let (asked, ends) = (Instant::now(), *certain.borrow());
         let (client, lease) = (keep_alive.client.clone(), keep_alive.lease);
@@ -223,6 +253,10 @@ async fn renew_until_lost(mut keep_alive: KeepAlive, ttl: Duration, certain: wat
             Ok((reply, other)) => {
                 // The first stream is dropped if it lost, so its late reply cannot pass for that of the next renewal.
                 keep_alive = other.unwrap_or(keep_alive);
+                if moves.borrow().preferred != keep_alive.client.preferred {
+                    moves.send_replace(keep_alive.client.clone());
+                }
+
                 let ttl = Duration::from_secs(reply.ttl.unsigned_abs());
                 certain.send_replace(asked + kept(ttl));
                 sleep(ttl / 3).await;

@@ -69,6 +69,11 @@ impl Watch {
         Self { reports_resumption: true, ..self }
     }
 
+    /// Returns a client of the member that serves the watch.
+    pub(crate) fn client(&self) -> Client {
+        self.client.clone()
+    }
+
     /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.
     ///
     /// This may be dropped at any time: no reply is lost by it.

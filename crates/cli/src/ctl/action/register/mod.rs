@@ -157,7 +157,9 @@ impl Registration {
             };
 
             tokio::select! {
-                never = restore(self.client.clone(), &self.key, &self.value, session.lease) => match never {},
+                // The watch of the key must leave a member that hangs, too.
+                () = session.moved() => continue,
+                never = restore(session.client(), &self.key, &self.value, session.lease) => match never {},
                 () = session.lost() => notice::warn(format!("lost {}, registering again", self.key)),
             }
             self.session = None;

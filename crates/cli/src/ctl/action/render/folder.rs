@@ -61,17 +61,24 @@ impl Folder {
         &self.staging
     }
 
-    /// Makes the folder mirror the keys. A key that cannot be a file is skipped, and is an error after the others were written.
-    pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
+    /// Makes the folder mirror the keys. A key that cannot be a file is skipped; the result then has a text that names it.
+    pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<Option<String>, String> {
         let mut owned = self.read_list()?;
         let mut wanted = BTreeMap::new();
         let mut skipped = Vec::new();
 
         // Some programs write a key that ends in a slash for each folder.
-        for &(key, content) in
-            keys.iter().filter(|(key, value)| !(value.is_empty() && key.last().is_none_or(|&last| last == b'/')))
-        {
-            match path_of(key).and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted)?))) {
+        let keys =
+            || keys.iter().filter(|(key, value)| !(value.is_empty() && key.last().is_none_or(|&last| last == b'/')));
+        let needed: BTreeSet<&Path> = keys().filter_map(|(key, _)| path_of(key).ok()).flat_map(parents).collect();
+
+        for &(key, content) in keys() {
+            // If one key asks for a file and another for a folder at the same path, the one that is there already stays.
+            let path = path_of(key).and_then(|path| match needed.contains(path) && !owned.files.contains_key(path) {
+                true => Err("other keys need a folder where this one would be a file"),
+                false => Ok(path),
+            });
+            match path.and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted)?))) {
                 Ok((path, file)) => drop(wanted.insert(path, file)),
                 Err(reason) => skipped
                     .push(format!("the key {} is skipped: {reason}", quote(&key[..key.len().min(PATH_BYTES_MAX)]))),
@@ -95,9 +102,9 @@ impl Folder {
         }
 
         match skipped.len().checked_sub(SKIPPED_SHOWN_MAX) {
-            _ if skipped.is_empty() => Ok(()),
-            Some(more @ 1..) => Err(format!("{}\nand {more} more", skipped[..SKIPPED_SHOWN_MAX].join("\n"))),
-            _ => Err(skipped.join("\n")),
+            _ if skipped.is_empty() => Ok(None),
+            Some(more @ 1..) => Ok(Some(format!("{}\nand {more} more", skipped[..SKIPPED_SHOWN_MAX].join("\n")))),
+            _ => Ok(Some(skipped.join("\n"))),
         }
     }
 
@@ -118,7 +125,7 @@ impl Folder {
             match fs::symlink_metadata(self.root.join(parent)) {
                 Ok(found) if found.is_dir() => {}
                 // The file of a key that is gone is removed before this one is written.
-                Ok(_) if owned.files.contains_key(parent) => return Ok(missing),
+                Ok(_) if self.is_as_written(parent, owned) => return Ok(missing),
                 Ok(_) => return Err("a file or a symbolic link is where it needs a folder"),
                 Err(_) => return Ok(missing),
             }
@@ -139,7 +146,7 @@ impl Folder {
         let is_own = |entry: fs::DirEntry| {
             let path = folder.join(entry.file_name());
             let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_folder { self.holds_only_own(&path, owned) } else { owned.files.contains_key(&path) }
+            if is_folder { self.holds_only_own(&path, owned) } else { self.is_as_written(&path, owned) }
         };
         let entries = fs::read_dir(self.root.join(folder));
         owned.folders.contains(folder) && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
@@ -178,7 +185,8 @@ impl Folder {
         self.staging.begin_change()?;
 
         for path in gone {
-            self.remove(path, &owned.files.remove(*path).unwrap_or_default())?;
+            self.remove(path, &owned)?;
+            owned.files.remove(*path);
         }
 
         // A folder is removed after those below it. One that is not empty stays.
@@ -199,12 +207,18 @@ impl Folder {
         self.staging.clear().map(drop)
     }
 
-    fn remove(&self, path: &Path, marks: &BTreeSet<String>) -> Result<(), String> {
-        // A file that another program has changed or replaced stays.
+    /// Returns whether a path leads to a file that holds what was written there. Only such a file may be removed.
+    fn is_as_written(&self, path: &Path, owned: &Owned) -> bool {
+        let Some(marks) = owned.files.get(path) else { return false };
         let whole = self.root.join(path);
         let is_inside = path.parent().is_none_or(|parent| self.is_folder(parent));
         let is_file = is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file());
-        if is_file && fs::read(&whole).is_ok_and(|content| marks.contains(&mark_of(&content))) {
+        is_file && fs::read(&whole).is_ok_and(|content| marks.contains(&mark_of(&content)))
+    }
+
+    fn remove(&self, path: &Path, owned: &Owned) -> Result<(), String> {
+        if self.is_as_written(path, owned) {
+            let whole = self.root.join(path);
             fs::remove_file(&whole).map_err(|error| failed("remove", &whole, &error))?;
             report("removed", &whole);
         }

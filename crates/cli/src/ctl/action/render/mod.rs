@@ -167,17 +167,15 @@ impl Target {
     }
 
     async fn round(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
-        let written = match self {
-            Self::File(file) => file.update(keys, commands).await,
-            Self::Folder(folder) => folder.update(keys, commands).await,
+        // After an error there is no reload, since a folder may be half changed.
+        let skipped = match self {
+            Self::File(file) => file.update(keys, commands).await.map(|()| None)?,
+            Self::Folder(folder) => folder.update(keys, commands).await?,
         };
 
-        // An earlier round may have changed files, so the reload is due even if this one has failed.
-        let reloaded = commands.reload_if_due(self.staging()).await;
-        match (written, reloaded) {
-            (Err(one), Err(other)) => Err(format!("{one}\n{other}")),
-            (written, reloaded) => written.and(reloaded),
-        }
+        let errors: Vec<String> =
+            skipped.into_iter().chain(commands.reload_if_due(self.staging()).await.err()).collect();
+        if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
     }
 }
 

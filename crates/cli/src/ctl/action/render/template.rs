@@ -15,7 +15,7 @@ use super::Keys;
 use super::staging::failed;
 
 /// The built-in filters that would turn a missing value into text.
-const LENIENT_FILTERS: [&str; 5] = ["format", "indent", "join", "pprint", "tojson"];
+const LENIENT_FILTERS: [&str; 9] = ["bool", "e", "escape", "safe", "format", "indent", "join", "pprint", "tojson"];
 
 /// Fails if a template cannot be read, or has an error of syntax.
 pub(super) fn check(path: &Path) -> Result<(), String> {
@@ -174,6 +174,8 @@ mod tests {
             ("{{ {'a': [keys.none]} | tojson(indent=2) }}", "undefined value"),
             ("{{ [keys.db, keys.none] | join(',') }}", "undefined value"),
             ("{{ keys.none | indent(2) }}", "undefined value"),
+            ("{{ keys.none | bool }}", "undefined value"),
+            ("{{ keys.none | e }}", "undefined value"),
             ("{{ [keys.none] }}", "undefined value"),
             ("{{ keys.binary }}", "not UTF-8"),
             ("{% for key, value in keys | items %}{{ value }}{% endfor %}", "not UTF-8"),
