@@ -173,7 +173,7 @@ impl Registration {
             // The lease ends by itself if this fails.
             let _ = self.withdraw().await;
             let may_pass = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
-            if !self.was_listed && !(may_pass && self.has_checks) {
+            if !(self.was_listed || (may_pass && self.has_checks)) {
                 return Err(error.into());
             }
 
