@@ -11,7 +11,7 @@ use futures::{SinkExt, StreamExt};
 use quorate_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Streaming;
 
 use super::{Client, Deadline, before};
@@ -259,7 +259,8 @@ async fn renew_until_lost(
 
                 let ttl = Duration::from_secs(reply.ttl.unsigned_abs());
                 certain.send_replace(asked + kept(ttl));
-                sleep(ttl / 3).await;
+                // The pause counts from the request. Counted from a late reply, it could outlast the lease.
+                sleep_until(asked + ttl / 3).await;
             }
             Err(_) if Instant::now() >= ends => return,
             Err(_) => {

@@ -1,0 +1,93 @@
+package services
+
+import (
+	"bytes"
+	"encoding/binary"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+// tap shows each piece to a function before it is written.
+type tap struct {
+	io.Writer
+	see func([]byte)
+}
+
+func (t tap) Write(piece []byte) (int, error) {
+	t.see(piece)
+	return t.Writer.Write(piece)
+}
+
+// relay returns the address of a relay to the server, which shows what passes up and down.
+func (s *scene) relay(up, down func([]byte)) string {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	Must(s.t, err)
+	s.t.Cleanup(func() { listener.Close() })
+	go func() {
+		for {
+			near, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			far, err := net.Dial("tcp", strings.TrimPrefix(s.server.ClientURL, "http://"))
+			if err != nil {
+				near.Close()
+				continue
+			}
+			go func() { io.Copy(tap{far, up}, near); far.Close() }()
+			go func() { io.Copy(tap{near, down}, far); near.Close() }()
+		}
+	}()
+	return listener.Addr().String()
+}
+
+func TestALateReplyDoesNotDelayTheNextRenewal(t *testing.T) {
+	s := newScene(t)
+
+	// Replies are held from the first request that names the lease.
+	var lease clientv3.LeaseID
+	var once sync.Once
+	held, released := make(chan struct{}), make(chan struct{})
+	up := func(piece []byte) {
+		all, err := s.client.Leases(t.Context())
+		if err == nil && len(all.Leases) == 1 && bytes.Contains(piece, binary.AppendUvarint(nil, uint64(all.Leases[0].ID))) {
+			once.Do(func() { lease = all.Leases[0].ID; close(held) })
+		}
+	}
+	down := func([]byte) {
+		select {
+		case <-held:
+			<-released
+		default:
+		}
+	}
+	leader := s.prepare("elect", "e", "one", "--ttl=30", "--command-timeout=1m", "--keepalive-timeout=1m", "--", "sleep", "1000")
+	leader.Args[3] = s.relay(up, down)
+	leader.launch()
+
+	awaitTTL := func(what string, good func(int64) bool) {
+		Eventually(t, time.Minute, what, func() error {
+			select {
+			case <-held:
+			default:
+				return Wanted("no request has named the lease")
+			}
+			left, err := s.client.TimeToLive(t.Context(), lease)
+			if err == nil && !good(left.TTL) {
+				return Wanted("%d", left.TTL)
+			}
+			return err
+		})
+	}
+	awaitTTL("less than a third of the TTL", func(left int64) bool { return left <= 8 })
+	close(released)
+	awaitTTL("a renewal", func(left int64) bool { return left > 15 })
+}
