@@ -78,6 +78,8 @@ struct Entry {
 /// The names and records of a zone.
 pub struct Zone {
     origin: Name,
+    /// Whether a key may begin with the zone's own labels.
+    takes_whole_names: bool,
     entries: HashMap<Box<[u8]>, Entry>,
     /// A name exists exactly while it has a set here, and no set is empty.
     names: HashMap<Box<Path>, Vec<(RecordType, RecordSet)>>,
@@ -90,10 +92,13 @@ pub struct Zone {
 }
 
 impl Zone {
-    /// Creates an empty zone.
-    pub fn new(Origin(origin): Origin) -> Self {
+    /// Creates an empty zone for the keys below a prefix.
+    pub fn new(Origin(origin): Origin, prefix: &[u8]) -> Self {
         Self {
             origin,
+            // The prefixes of CoreDNS begin with a slash. Under any other, the owner of a service that is named like the zone's last
+            // label could add addresses to every other service.
+            takes_whole_names: prefix.starts_with(b"/"),
             entries: HashMap::new(),
             names: HashMap::new(),
             bytes: 0,
@@ -184,7 +189,9 @@ impl Zone {
 
         // The keys of CoreDNS begin with the zone's own labels.
         let own = self.origin.iter().len();
-        let is_whole = labels.len() >= own && self.origin.iter().rev().eq(labels[..own].iter().map(String::as_bytes));
+        let is_whole = self.takes_whole_names
+            && labels.len() >= own
+            && self.origin.iter().rev().eq(labels[..own].iter().map(String::as_bytes));
         let labels = &labels[if is_whole { own } else { 0 }..];
 
         let name = Name::from_labels(labels.iter().rev().map(String::as_bytes).chain(self.origin.iter())).ok()?;

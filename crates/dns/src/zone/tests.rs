@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 fn zone(keys: &[(&str, &str)]) -> Zone {
-    let mut zone = Zone::new(Origin::parse("Quorate.Internal.").unwrap());
+    let mut zone = Zone::new(Origin::parse("Quorate.Internal.").unwrap(), b"/skydns/");
     for (key, value) in keys {
         let value = if value.starts_with('{') { (*value).to_owned() } else { format!(r#"{{"Addr":"{value}"}}"#) };
         zone.put(key.as_bytes(), value.as_bytes()).unwrap();
@@ -82,6 +82,14 @@ fn a_service_has_the_records_of_its_instances() {
         let response = send(&zone, &query(name, RecordType::A), Transport::Udp);
         assert_eq!(response.authorities[0].record_type(), RecordType::SOA);
     }
+}
+
+#[test]
+fn a_service_cannot_write_the_name_of_another() {
+    let mut zone = Zone::new(Origin::parse("quorate.internal").unwrap(), b"services/");
+    zone.put(b"web/a", br#"{"Addr":"10.0.0.1:80"}"#).unwrap();
+    zone.put(b"internal/quorate/web/b", br#"{"Addr":"10.6.6.6:80"}"#).unwrap();
+    assert_eq!(ask(&zone, "web.@", RecordType::A), "10.0.0.1");
 }
 
 #[test]

@@ -81,7 +81,7 @@ impl Follower<'_> {
         let mut reply = self.published.reader.range(&request)?;
 
         self.full_since = None;
-        let mut zone = Zone::new(self.settings.origin.clone());
+        let mut zone = Zone::new(self.settings.origin.clone(), self.settings.prefix.as_ref());
         let mut has_more = true;
         while has_more {
             let mut encoded = Vec::new();

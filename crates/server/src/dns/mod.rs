@@ -75,7 +75,7 @@ impl DnsServer {
             (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?)
         };
 
-        let zone = Mutex::new(Zone::new(settings.origin.clone()));
+        let zone = Mutex::new(Zone::new(settings.origin.clone(), settings.prefix.as_ref()));
         let published = Arc::new(Published { zone, is_current: AtomicBool::new(false), reader, metrics });
         runtime.spawn(udp::serve(udp, published.clone()));
         runtime.spawn(tcp::serve(tcp, published.clone()));
