@@ -1,4 +1,4 @@
-//! The steps of each test command, in order. What a step does is in `run`, `crates`, `go` and `clients`.
+//! The steps of each test command, in order. The modules `run`, `crates`, `go` and `clients` implement them.
 
 use std::process::Command;
 

@@ -30,7 +30,7 @@ const PART_BYTES: usize = 16 << 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What an object storage is opened for.
+/// The purpose for which an object storage is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.

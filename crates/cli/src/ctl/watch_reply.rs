@@ -3,7 +3,7 @@
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::Event;
 
-/// What a watch delivers.
+/// One reply of a watch.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct WatchReply {
     /// None for a watch that was refused at its creation.

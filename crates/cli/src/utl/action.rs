@@ -6,7 +6,7 @@ use quorate_go_compat::flags::Values;
 /// The command path under this program's own name.
 pub(super) const OWN_PROGRAM: &str = "quorate utl";
 
-/// What a command does.
+/// The work that a command performs.
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     Help,

@@ -7,7 +7,7 @@ use super::flags::{Flag, Kind};
 use super::{Exit, accounts, backup, copy, health, keys, members, watch};
 use crate::command_line::tree::AsyncAction;
 
-/// What a command does.
+/// The work that a command performs.
 pub(super) type Action = &'static dyn AsyncAction<Context, Exit>;
 
 /// A command.

@@ -68,7 +68,7 @@ impl ObjectStorage for Closed {
     }
 }
 
-/// The object storage of a URL. One that could not be opened is tried again at each use.
+/// Returns the object storage of a URL, and tries again to open it if that failed before.
 fn reopened<'a>(storage: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn ObjectStorage {
     if storage.is_err() {
         *storage = open(url, Purpose::Upload).map_err(Closed);

@@ -92,7 +92,7 @@ impl Published {
         self.zone.lock().respond(message, transport, self.is_current())
     }
 
-    /// Returns whether the zone can be trusted. One that was read from a store that turned out wrong must be read again.
+    /// Returns whether the zone can be trusted. The zone must be read again if its store turned out wrong.
     fn is_current(&self) -> bool {
         if self.reader.is_quarantined() {
             self.is_current.store(false, Relaxed);

@@ -79,7 +79,7 @@ enum Step {
     Rest,
 }
 
-/// What happens to watchers whose history cannot be read.
+/// The treatment of watchers whose history cannot be read.
 #[derive(Clone, Copy)]
 enum Fate {
     /// The history was compacted at this revision. Watchers that need an older revision are cancelled, and the other

@@ -35,7 +35,7 @@ impl Live {
     /// Reads the keys; also gives what was read.
     ///
     /// # Errors
-    /// What the server said.
+    /// The server refuses the request, or does not answer.
     pub(crate) async fn start(client: Client, prefix: &str) -> Result<(Self, pb::RangeResponse), Failure> {
         let deadline = client.command_deadline();
         Self::start_by(client, prefix, deadline).await
@@ -44,7 +44,7 @@ impl Live {
     /// Works like [`Self::start`], with another deadline.
     ///
     /// # Errors
-    /// What the server said.
+    /// The server refuses the request, or does not answer.
     pub(crate) async fn start_by(
         mut client: Client,
         prefix: &str,

@@ -116,7 +116,7 @@ impl Session {
     /// Grants a lease of `ttl_seconds` and begins to renew it.
     ///
     /// # Errors
-    /// What the server said.
+    /// The server refuses the request, or does not answer.
     pub(crate) async fn start(client: Client, ttl_seconds: i64) -> Result<Self, CallError> {
         // A lease that a slower member grants as well has no keys, and ends by itself.
         let grant = |mut client: Client| async move {

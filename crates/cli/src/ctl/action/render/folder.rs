@@ -189,7 +189,7 @@ impl Folder {
             owned.files.remove(*path);
         }
 
-        // A folder is removed after those below it. One that is not empty stays.
+        // A folder is removed after those below it. A folder that is not empty stays.
         let needed: BTreeSet<&Path> = wanted.keys().flat_map(|path| parents(path)).collect();
         let unneeded: Vec<PathBuf> =
             owned.folders.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
