@@ -142,7 +142,7 @@ func TestLogFieldsAreCut(t *testing.T) {
 	s.Signal(syscall.SIGTERM)
 	s.AwaitExit(ReadyLimit)
 
-	if !strings.Contains(s.LogText(), long[:100]) {
+	if !s.Logs(long[:100]) {
 		t.Error("the log has none of the long fields, so this test checks nothing")
 	}
 	for line := range strings.Lines(s.LogText()) {

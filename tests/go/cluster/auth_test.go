@@ -347,7 +347,7 @@ func TestBadTokenSettingsStopTheStart(t *testing.T) {
 		if code := s.AwaitExit(ReadyLimit); code != 1 {
 			t.Errorf("%s: exit %d", setting, code)
 		}
-		if !strings.Contains(s.LogText(), "auth: ") {
+		if !s.Logs("auth: ") {
 			t.Errorf("%s: %s", setting, s.LogText())
 		}
 	}

@@ -353,7 +353,7 @@ func TestCatchUp(t *testing.T) {
 		t.Errorf("a watch from now on, %d or later: %v, %v", newest, created, err)
 	}
 	behind.AwaitReady()
-	if !strings.Contains(behind.LogText(), "received and saved database snapshot") {
+	if !behind.Logs("received and saved database snapshot") {
 		t.Errorf("%s caught up without a snapshot", behind.Name)
 	}
 	holdsAll(t, behind, writes)

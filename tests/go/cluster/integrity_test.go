@@ -393,7 +393,7 @@ func TestTheQuotaEndsByItself(t *testing.T) {
 	if _, err := client.Put(within(t), "small", "x"); err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(c.Members[0].LogText(), "the store is filling up") {
+	if !c.Members[0].Logs("the store is filling up") {
 		t.Error("nobody was warned")
 	}
 }

@@ -70,7 +70,7 @@ func leave(t *testing.T, c *Cluster, through, s *Server) (turnedBefore bool) {
 	if code := s.AwaitExit(ReadyLimit); code != 0 {
 		t.Errorf("%s ended with %d", s.Name, code)
 	}
-	if !strings.Contains(s.LogText(), "the member has been permanently removed from the cluster") {
+	if !s.Logs("the member has been permanently removed from the cluster") {
 		t.Errorf("%s does not say why it ended", s.Name)
 	}
 	var rest []*Server
@@ -285,7 +285,7 @@ func TestJoiningWithWrongSettings(t *testing.T) {
 		if code := s.AwaitExit(ReadyLimit); code != 1 {
 			t.Errorf("%s: ended with %d", wrong.what, code)
 		}
-		if !strings.Contains(s.LogText(), wrong.said) {
+		if !s.Logs(wrong.said) {
 			t.Errorf("%s: says nothing of %q:\n%s", wrong.what, wrong.said, s.LogText())
 		}
 	}

@@ -80,7 +80,7 @@ func TestAMemberThatNobodyCanConnectToCatchesUp(t *testing.T) {
 	}
 	c.Start(hidden)
 	hidden.AwaitReady()
-	if !strings.Contains(hidden.LogText(), "received and saved database snapshot") {
+	if !hidden.Logs("received and saved database snapshot") {
 		t.Error("it caught up without a snapshot")
 	}
 	c.Equal()

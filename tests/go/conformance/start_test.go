@@ -270,7 +270,7 @@ func TestLogOfALife(t *testing.T) {
 						if ready != 1 {
 							t.Errorf("%s is ready %d times", member.Name, ready)
 						}
-						if !strings.Contains(member.LogText(), "serving client traffic") {
+						if !member.Logs("serving client traffic") {
 							t.Errorf("%s does not say what it serves", member.Name)
 						}
 					}

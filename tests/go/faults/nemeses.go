@@ -355,7 +355,7 @@ func slowFollower(f *field) {
 	})
 	f.Start(behind)
 	behind.AwaitReady()
-	if !strings.Contains(behind.LogText(), "received and saved database snapshot") {
+	if !behind.Logs("received and saved database snapshot") {
 		f.t.Errorf("%s caught up without a snapshot", behind.Name)
 	}
 }

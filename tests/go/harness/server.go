@@ -388,6 +388,19 @@ func (l *Log) Tail(lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
+// Logs reports whether the text is in the log, or comes in time. A member writes its log on a thread of its own, so a line can
+// come later than the event that it tells of.
+func (s *Server) Logs(text string) bool {
+	poll := time.NewTicker(10 * time.Millisecond)
+	defer poll.Stop()
+	for end := time.Now().Add(ReadyLimit); !strings.Contains(s.LogText(), text); <-poll.C {
+		if time.Now().After(end) {
+			return false
+		}
+	}
+	return true
+}
+
 // AwaitLog waits until the member has logged each of the messages, word for word.
 func (s *Server) AwaitLog(messages ...string) {
 	s.t.Helper()

@@ -228,7 +228,7 @@ func TestAnExpiredCertificateIsTold(t *testing.T) {
 		}
 		return nil
 	})
-	if !strings.Contains(s.LogText(), "not valid now") {
+	if !s.Logs("not valid now") {
 		t.Error("the log does not tell of it")
 	}
 }
@@ -367,7 +367,7 @@ func TestOnePortServesPlainAndEncryptedOfEveryProtocol(t *testing.T) {
 			t.Errorf("%v %v", got, err)
 		}
 		for _, wanted := range []string{"serving client traffic insecurely", "serving client traffic securely"} {
-			if !strings.Contains(s.LogText(), wanted) {
+			if !s.Logs(wanted) {
 				t.Errorf("not in the log: %s", wanted)
 			}
 		}
@@ -557,7 +557,7 @@ func TestWarningsAboutCertificatesThatNothingUses(t *testing.T) {
 			"scheme is HTTP while key and cert files are present; ignoring key and cert files",
 			"scheme is HTTP while --peer-client-cert-auth is enabled; ignoring client cert auth for this URL",
 		} {
-			if !strings.Contains(s.LogText(), wanted) {
+			if !s.Logs(wanted) {
 				t.Errorf("not in the log: %s", wanted)
 			}
 		}
