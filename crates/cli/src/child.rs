@@ -3,13 +3,15 @@
 //! Not here: when they run. The invariants: a child writes to this process's outputs, and has nothing on its input; one that is to
 //! end takes with it what it started.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use rustix::process::{Pid, Signal, WaitOptions, child_subreaper, getpid, kill_process, set_child_subreaper, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,6 +25,30 @@ pub(crate) struct ChildFault {
     pub(crate) code: i32,
     /// In the words of Go's `os/exec`.
     pub(crate) message: String,
+}
+
+/// A signal that asks this process to end while it runs a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// Ctrl-C. A terminal sends it to the command, too, so it is not passed on.
+    Interrupt,
+    Terminate,
+}
+
+/// The children that run now. Any other child of this process is an orphan that it has adopted.
+static STARTED: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+
+/// A child's entry in [`STARTED`].
+struct Started(i32);
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        started().remove(&self.0);
+    }
+}
+
+fn started() -> MutexGuard<'static, BTreeSet<i32>> {
+    STARTED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The exit code of this process when a signal ended the child.
@@ -70,53 +96,74 @@ pub(crate) async fn run_until(
     variables: &[(&str, String)],
     over: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
-    supervise(words, variables, std::future::pending(), over).await
+    attend(words, variables, Orphans::Left, async || std::future::pending().await, over).await
 }
 
-/// Works like [`run_until`]. When `asked` is ready, the command also gets SIGTERM, and may then take its time. It has
-/// ended only when all that it had started by then has.
+/// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the command may take its
+/// time, and has ended only when all that it started has. This includes processes whose parent has ended.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
 pub(crate) async fn supervise(
     words: &[String],
     variables: &[(&str, String)],
-    asked: impl Future<Output = ()>,
+    stops: impl AsyncFnMut() -> Stop,
+    over: impl Future<Output = ()>,
+) -> Result<bool, ChildFault> {
+    // This makes the process the parent of every descendant whose own parent ends.
+    let _ = set_child_subreaper(Some(getpid()));
+    attend(words, variables, Orphans::Adopted, stops, over).await
+}
+
+/// Whether the orphans that this process has adopted count as part of a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Orphans {
+    Adopted,
+    Left,
+}
+
+async fn attend(
+    words: &[String],
+    variables: &[(&str, String)],
+    orphans: Orphans,
+    mut stops: impl AsyncFnMut() -> Stop,
     over: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
     let [program, ..] = words else { return Ok(true) };
-    let mut child = start(words, variables)?;
+    let (mut child, _started) = start(words, variables)?;
 
-    let pid = pid_of(&child);
     let mut family = Vec::new();
     let ended = async {
-        let status = tokio::select! {
-            biased;
-            () = asked => {
-                family.extend(family_of(&child));
-                terminate(&child);
-                child.wait().await
+        let mut is_asked = false;
+        let status = loop {
+            tokio::select! {
+                biased;
+                stop = stops() => {
+                    is_asked = true;
+                    if stop == Stop::Terminate {
+                        terminate(&child);
+                        break child.wait().await;
+                    }
+                }
+                status = child.wait() => break status,
             }
-            // A signal to the whole group can end the child before this process has seen it.
-            status = child.wait() => match status {
-                Ok(status) if status.signal().is_some() => Ok(status),
-                status => return status,
-            },
         };
-        family.extend(family_of(&child));
 
-        // A shell ends at the signal without passing it on, and the program that it runs would go on working.
-        family.sort_by_key(|process| process.pid.as_raw_nonzero());
-        family.dedup_by_key(|process| process.pid);
-        family.iter().for_each(|process| process.send(Signal::TERM));
-        all_ended(&family).await;
+        // A signal to the whole group can end the child before this process has seen it.
+        if is_asked || status.as_ref().is_ok_and(|status| status.signal().is_some()) {
+            // A shell ends at the signal without passing it on, and the program that it runs would go on working.
+            family = family_of(&child, orphans);
+            family.iter().for_each(|process| process.send(Signal::TERM));
+            all_ended(&family).await;
+        }
         status
     };
     tokio::select! {
-        never = reap_orphans(pid) => match never {},
+        never = reap_orphans(), if orphans == Orphans::Adopted => match never {},
         status = ended => check_status(program, status).map(|()| true),
         () = over => {
-            end_all(&mut child, family).await;
+            family.extend(family_of(&child, orphans));
+            end_all(&mut child, &family).await;
             Ok(false)
         }
     }
@@ -144,12 +191,18 @@ pub(crate) async fn run_line(
     }
 }
 
-fn start(words: &[String], variables: &[(&str, String)]) -> Result<Child, ChildFault> {
+fn start(words: &[String], variables: &[(&str, String)]) -> Result<(Child, Option<Started>), ChildFault> {
     let [program, arguments @ ..] = words else { unreachable!("callers look for a program") };
     let mut command = Command::new(word::os_string(program));
     command.args(arguments.iter().map(|argument| word::os_string(argument))).stdin(Stdio::null());
     command.envs(variables.iter().map(|(name, value)| (*name, word::os_string(value))));
-    command.spawn().map_err(|error| not_run(program, &error))
+
+    // The lock keeps `reap_orphans` from taking the exit code of a child that ends at once.
+    let mut started = started();
+    let child = command.spawn().map_err(|error| not_run(program, &error))?;
+    let pid = pid_of(&child).map(|pid| pid.as_raw_nonzero().get());
+    started.extend(pid);
+    Ok((child, pid.map(Started)))
 }
 
 fn not_run(program: &str, error: &io::Error) -> ChildFault {
@@ -179,15 +232,14 @@ fn pid_of(child: &Child) -> Option<Pid> {
 
 /// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
 /// that it is known to have started, even if it has ended since.
-async fn end_all(child: &mut Child, mut family: Vec<Process>) {
-    family.extend(family_of(child));
-    for process in &family {
+async fn end_all(child: &mut Child, family: &[Process]) {
+    for process in family {
         process.send(Signal::TERM);
     }
     terminate(child);
     let ended = async {
         let _ = child.wait().await;
-        all_ended(&family).await;
+        all_ended(family).await;
     };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
         // What was started since. The child's own number counts only while it was not waited for.
@@ -200,29 +252,27 @@ async fn end_all(child: &mut Child, mut family: Vec<Process>) {
     }
 }
 
-/// Makes this process the parent of every descendant whose own parent ends, so that none escapes when the child is ended. Only a
-/// process that runs a single command may call this.
-pub(crate) fn adopt_orphans() {
-    let _ = set_child_subreaper(Some(getpid()));
-}
-
-fn adopts_orphans() -> bool {
-    child_subreaper().is_ok_and(|pid| pid.is_some())
-}
-
-/// Returns the processes that a child has started, as far as they can be found.
-fn family_of(child: &Child) -> Vec<Process> {
-    let own = pid_of(child);
-    let root = if adopts_orphans() { Some(getpid()) } else { own };
-    root.into_iter().flat_map(Process::below).filter(|process| Some(process.pid) != own).collect()
+/// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not among them.
+fn family_of(child: &Child, orphans: Orphans) -> Vec<Process> {
+    let mut family: Vec<Process> = pid_of(child).into_iter().flat_map(Process::below).collect();
+    if orphans == Orphans::Adopted {
+        let (own, started) = (getpid().as_raw_nonzero().get(), started());
+        let others = all_pids().filter(|pid| !started.contains(pid)).filter_map(Process::read);
+        for orphan in others.filter(|process| process.parent == own) {
+            family.push(orphan);
+            family.extend(Process::below(orphan.pid));
+        }
+    }
+    family
 }
 
 /// Collects the exit codes of adopted processes, which would otherwise stay as zombies.
-async fn reap_orphans(child: Option<Pid>) -> Infallible {
-    if let Some(Ok(mut ends)) = adopts_orphans().then(|| signal(SignalKind::child())) {
+async fn reap_orphans() -> Infallible {
+    if let Ok(mut ends) = signal(SignalKind::child()) {
         while ends.recv().await.is_some() {
             // The call fails for every process that is not a child of this one.
-            for pid in all_pids().filter_map(Pid::from_raw).filter(|&pid| Some(pid) != child) {
+            let started = started();
+            for pid in all_pids().filter(|pid| !started.contains(pid)).filter_map(Pid::from_raw) {
                 let _ = waitpid(Some(pid), WaitOptions::NOHANG);
             }
         }

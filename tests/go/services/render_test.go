@@ -203,3 +203,25 @@ func TestAFileKeepsItsAccessControlList(t *testing.T) {
 		t.Errorf("%x, %v", kept, err)
 	}
 }
+
+func TestRenderFollowsLinksAndRepairsFilesWithoutAChangeOfKeys(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "1")
+	s.write("t.j2", "{{ keys.a }}")
+	for _, folder := range []string{"old", "new"} {
+		Must(t, os.Mkdir(s.path(folder), 0o755))
+	}
+	Must(t, os.Symlink("old", s.path("current")))
+	Must(t, os.Symlink("end", s.path("link")))
+	for _, target := range []string{"--to-folder=current", "--to-folder=plain", "--template=t.j2 --to=current/file", "--template=t.j2 --to=link"} {
+		s.start(append([]string{"render", "app"}, strings.Fields(target)...)...).says("wrote", 1)
+	}
+
+	Must(t, os.Symlink("new", s.path("next")))
+	Must(t, os.Rename(s.path("next"), s.path("current")))
+	Must(t, os.Remove(s.path("end")))
+	s.write("plain/a", "by hand")
+	for _, file := range []string{"new/a", "new/file", "end", "plain/a"} {
+		s.awaitFile(file, "1")
+	}
+}

@@ -67,7 +67,7 @@ async fn campaign(
     command: &[String],
 ) -> Result<(), Failure> {
     let mut session = Session::start(client, ttl_seconds).await?;
-    let mut interrupt = Interrupt::listen()?;
+    let mut interrupt = Interrupt::listen_with_hangup()?;
     let turn = tokio::select! {
         turn = await_turn(name, &mut session, proposal, None) => turn,
         () = interrupt.wait() => Err(canceled()),
@@ -75,7 +75,7 @@ async fn campaign(
 
     let result = match turn {
         Ok(Some((place, _))) if !command.is_empty() => {
-            run_command(&mut session, &place, command, interrupt.terminated(), Some(expired())).await
+            run_command(&mut session, &place, command, Some((&mut interrupt, expired()))).await
         }
         Ok(Some((place, own))) => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut session, &mut interrupt, &place, expired()).await,

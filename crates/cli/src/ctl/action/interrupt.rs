@@ -1,45 +1,58 @@
-//! The wish of the user or the system that the process ends.
+//! Listens for the signals that ask the process to end.
 //!
-//! Not here: what is put in order before it does. The invariant: once made, a [`Interrupt`] keeps the signals from
-//! ending the process by themselves.
+//! While an [`Interrupt`] exists, its signals do not end the process, so the caller can put things in order first.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::child::Stop;
 use crate::ctl::failure::Failure;
 
-/// Listens for the signals that ask a process to end.
+/// Listens for SIGINT and SIGTERM, and on request for SIGHUP.
 pub(crate) struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
+    hangup: Option<Signal>,
 }
 
 impl Interrupt {
-    /// Begins to listen.
+    /// Begins to listen for the two signals that etcdctl handles.
     ///
     /// # Errors
     /// The system does not let this process listen.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::failed(error.to_string()));
-        Ok(Self { interrupt: listen(SignalKind::interrupt())?, terminate: listen(SignalKind::terminate())? })
+        Ok(Self {
+            interrupt: listen(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            hangup: None,
+        })
+    }
+
+    /// Also listens for SIGHUP, unless `nohup` has made it harmless. A command that leaves a key or a child behind needs this.
+    ///
+    /// # Errors
+    /// The system does not let this process listen.
+    pub(crate) fn listen_with_hangup() -> Result<Self, Failure> {
+        let hangup = (!is_ignored(SignalKind::hangup())).then(|| listen(SignalKind::hangup())).transpose()?;
+        Ok(Self { hangup, ..Self::listen()? })
     }
 
     /// Waits for a signal.
     pub(crate) async fn wait(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
+        self.next().await;
     }
 
-    /// Waits for a signal that must be passed on to a child. That leaves out Ctrl-C, which a terminal sends to the child, too.
-    pub(crate) async fn terminated(&mut self) {
-        // SIGHUP would end this process and leave its child running, unless `nohup` has made it harmless.
-        let hangup = (!is_ignored(SignalKind::hangup())).then(|| signal(SignalKind::hangup()).ok()).flatten();
+    /// Waits for a signal, and returns what it means for a child.
+    pub(crate) async fn next(&mut self) -> Stop {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            Some(()) = async { hangup?.recv().await } => {}
+            _ = self.interrupt.recv() => Stop::Interrupt,
+            _ = self.terminate.recv() => Stop::Terminate,
+            Some(()) = async { self.hangup.as_mut()?.recv().await } => Stop::Terminate,
         }
     }
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::failed(error.to_string()))
 }
 
 /// Returns whether this process ignores a signal, as far as Linux shows that.

@@ -35,7 +35,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
     let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
     let mut session = before(last, Session::start(client, ttl_seconds)).await??;
-    let mut interrupt = Interrupt::listen()?;
+    let mut interrupt = if stops_command { Interrupt::listen_with_hangup()? } else { Interrupt::listen()? };
     let turn = tokio::select! {
         turn = before(last, await_turn(&name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
         () = interrupt.wait() => Err(canceled()),
@@ -47,10 +47,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
             unread => unread,
         },
         Ok(Some((place, _))) => {
-            let lost = stops_command.then(expired);
-            let asked =
-                async { if stops_command { interrupt.terminated().await } else { std::future::pending().await } };
-            run_command(&mut session, &place, &command, asked, lost).await
+            run_command(&mut session, &place, &command, stops_command.then(|| (&mut interrupt, expired()))).await
         }
         Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),
@@ -78,26 +75,26 @@ pub(super) async fn hold(
     }
 }
 
-/// Keeps the turn until the command is done. The command gets SIGTERM when `asked` is ready. If there is a failure for a `lost`
-/// session, that loss ends the command; otherwise it runs on, as under etcdctl.
+/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the session, which
+/// gives its failure. Without it the command runs on, as under etcdctl.
 pub(super) async fn run_command(
     session: &mut Session,
     place: &Place,
     command: &[String],
-    asked: impl Future<Output = ()>,
-    lost: Option<Failure>,
+    stops: Option<(&mut Interrupt, Failure)>,
 ) -> Result<(), Failure> {
     let key = word::from_bytes(&place.key);
     let variables = [("ETCD_LOCK_KEY", key.clone()), ("ETCD_LOCK_REV", place.revision.to_string())];
-    let over = async { if lost.is_some() { session.lost().await } else { std::future::pending().await } };
 
-    if lost.is_some() {
-        child::adopt_orphans();
-    }
-    let ran = child::supervise(command, &variables, asked, over).await;
-    if let (Ok(false), Some(lost)) = (&ran, lost) {
-        return Err(lost);
-    }
+    let ran = match stops {
+        Some((interrupt, lost)) => {
+            match child::supervise(command, &variables, async || interrupt.next().await, session.lost()).await {
+                Ok(false) => return Err(lost),
+                ran => ran.map(drop),
+            }
+        }
+        None => child::run(command, &variables).await,
+    };
 
     if let Err(error) = leave(&mut session.client(), place).await {
         // What was done is done, whoever hears of it.

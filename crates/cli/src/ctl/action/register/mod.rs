@@ -67,7 +67,7 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
     }
     let command = command.to_vec();
     let (client, _) = run.client().await?;
-    let mut interrupt = Interrupt::listen()?;
+    let mut interrupt = Interrupt::listen_with_hangup()?;
 
     // A command with checks must run before they can pass. Any other starts only when its instance is listed.
     let mut registration = Registration {
@@ -118,7 +118,7 @@ impl Registration {
         interrupt: &mut Interrupt,
     ) -> Result<(), Failure> {
         let refused = Notify::new();
-        let child = child::supervise(command, &[], interrupt.terminated(), refused.notified());
+        let child = child::supervise(command, &[], async || interrupt.next().await, refused.notified());
         tokio::pin!(child);
 
         tokio::select! {

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::staging::{self, Staging, failed, has_content};
-use super::{Commands, Keys, report, template};
+use super::{Commands, Keys, report, resolve, template};
 
 /// A file and its template.
 pub(super) struct File {
@@ -21,8 +21,7 @@ impl File {
         template::check(&template)?;
 
         // A symbolic link that the user has made stays, and the file at its end is replaced.
-        let path =
-            fs::canonicalize(to).or_else(|_| std::path::absolute(to)).map_err(|error| failed("find", to, &error))?;
+        let path = resolve(to);
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(format!("--to={} names no file", to.display()));
         };
@@ -35,6 +34,10 @@ impl File {
 
         let staging = Staging::open(parent, &[b"file ", name.as_bytes()].concat())?;
         Ok(Self { template, path, prefix: prefix.to_owned(), staging })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
     }
 
     pub(super) fn staging(&self) -> &Staging {

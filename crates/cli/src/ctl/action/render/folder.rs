@@ -14,7 +14,7 @@ use quorate_go_compat::{hex, quote};
 use sha2::{Digest, Sha256};
 
 use super::staging::{self, HIDDEN, Staging, failed, has_content};
-use super::{Commands, Keys, report};
+use super::{Commands, Keys, report, resolve};
 
 /// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark is `FOLDER`, and a
 /// file's is the hash of the content that was written, or `ADOPTED`.
@@ -50,11 +50,15 @@ struct Wanted<'a> {
 
 impl Folder {
     pub(super) fn open(root: &Path, prefix: &str) -> Result<Self, String> {
-        let root = fs::create_dir_all(root)
+        let root = fs::create_dir_all(resolve(root))
             .and_then(|()| fs::canonicalize(root))
             .map_err(|error| failed("create", root, &error))?;
         let staging = Staging::open(&root, format!("folder {prefix}").as_bytes())?;
         Ok(Self { root, staging })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.root
     }
 
     pub(super) fn staging(&self) -> &Staging {

@@ -9,6 +9,7 @@ mod folder;
 mod staging;
 mod template;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -29,8 +30,10 @@ use staging::Staging;
 
 /// Changes that follow the first one within this time share its round.
 const GATHER_TIME: Duration = Duration::from_millis(100);
-/// The pause before a round that failed is repeated, unless the keys change first.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that others changed.
+const ROUND_PAUSE: Duration = Duration::from_secs(5);
+/// Linux follows no more symbolic links in one path.
+const LINKS_MAX: usize = 40;
 
 /// The keys below the prefix, without it, and their values.
 type Keys<'a> = [(&'a [u8], &'a [u8])];
@@ -80,7 +83,7 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
     let (client, _) = run.client().await?;
 
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.
-    let mut interrupt = Interrupt::listen()?;
+    let mut interrupt = Interrupt::listen_with_hangup()?;
     tokio::spawn(async move {
         interrupt.wait().await;
         ending.send_replace(true);
@@ -116,8 +119,8 @@ async fn follow(
     let mut last_error = None;
     loop {
         let round = async {
-            // The hidden folder, and with it the lock, is gone if its parent was removed.
-            if !target.staging().is_intact() {
+            // The hidden folder, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
+            if !target.staging().is_intact() || resolve(place.path()) != target.path() {
                 target = place.open(prefix)?;
             }
             target.round(&keys(&live, prefix), commands).await
@@ -132,7 +135,7 @@ async fn follow(
             biased;
             () = commands.ended() => return Ok(()),
             changes = live.next() => drop(changes?),
-            () = sleep(RETRY_PAUSE), if last_error.is_some() => {}
+            () = sleep(ROUND_PAUSE) => {}
         }
 
         let gathered = Instant::now() + GATHER_TIME;
@@ -149,7 +152,25 @@ fn keys<'a>(live: &'a Live, prefix: &str) -> Vec<(&'a [u8], &'a [u8])> {
     live.keys().iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
 }
 
+/// Returns the absolute path at the end of all symbolic links. The file or folder there need not exist.
+fn resolve(path: &Path) -> PathBuf {
+    let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    for _ in 0..LINKS_MAX {
+        let Ok(link) = fs::read_link(&path) else { break };
+        path = path.parent().unwrap_or(&path).join(link);
+    }
+
+    let in_parent = || Some(fs::canonicalize(path.parent()?).ok()?.join(path.file_name()?));
+    fs::canonicalize(&path).ok().or_else(in_parent).unwrap_or(path)
+}
+
 impl Place {
+    fn path(&self) -> &Path {
+        match self {
+            Self::File { to: path, .. } | Self::Folder(path) => path,
+        }
+    }
+
     fn open(&self, prefix: &str) -> Result<Target, String> {
         match self {
             Self::File { template, to } => File::open(template.clone(), to, prefix).map(Target::File),
@@ -159,6 +180,13 @@ impl Place {
 }
 
 impl Target {
+    fn path(&self) -> &Path {
+        match self {
+            Self::File(file) => file.path(),
+            Self::Folder(folder) => folder.path(),
+        }
+    }
+
     fn staging(&self) -> &Staging {
         match self {
             Self::File(file) => file.staging(),

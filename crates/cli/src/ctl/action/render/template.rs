@@ -15,7 +15,8 @@ use super::Keys;
 use super::staging::failed;
 
 /// The built-in filters that would turn a missing value into text.
-const LENIENT_FILTERS: [&str; 9] = ["bool", "e", "escape", "safe", "format", "indent", "join", "pprint", "tojson"];
+const LENIENT_FILTERS: [&str; 10] =
+    ["bool", "e", "escape", "safe", "format", "indent", "join", "pprint", "string", "tojson"];
 
 /// Fails if a template cannot be read, or has an error of syntax.
 pub(super) fn check(path: &Path) -> Result<(), String> {
