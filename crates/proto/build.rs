@@ -2,16 +2,17 @@
 
 use std::fmt::Write;
 
-const FILES: [&str; 6] = ["mvcc.proto", "auth.proto", "rpc.proto", "lock.proto", "election.proto", "internal.proto"];
+const FILES: [&str; 7] =
+    ["mvcc.proto", "auth.proto", "rpc.proto", "lock.proto", "election.proto", "operator.proto", INTERNAL];
 
-/// The packages of the client API, whose messages the descriptor table names.
-const API_PACKAGES: [&str; 5] = ["mvccpb", "authpb", "etcdserverpb", "v3lockpb", "v3electionpb"];
+/// The JSON gateway has no message of this file, so the descriptor table leaves it out.
+const INTERNAL: &str = "internal.proto";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(FILES, ["proto"])?;
     let mut table = String::new();
-    for file in descriptors.file.iter().filter(|file| API_PACKAGES.contains(&file.package())) {
+    for file in descriptors.file.iter().filter(|file| file.name() != INTERNAL) {
         for message in &file.message_type {
             put_message(&mut table, file.package(), message)?;
         }
@@ -25,7 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "pub fn method(path: &str) -> Option<(&'static MessageDescriptor, &'static MessageDescriptor)> {{"
     )?;
     writeln!(table, "match path {{")?;
-    for file in descriptors.file.iter().filter(|file| API_PACKAGES.contains(&file.package())) {
+    for file in descriptors.file.iter().filter(|file| file.name() != INTERNAL) {
         for service in &file.service {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
@@ -49,7 +50,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut prost = prost_build::Config::new();
     prost.bytes(["."]);
     // Rare and large: every other command would carry its size along.
-    for operation in ["v2_change", "backup_order", "backup_mark", "backup_trial", "backup_report"] {
+    for operation in ["v2_change", "backup_order", "backup_mark", "backup_trial", "backup_report", "limit_change"] {
         prost.boxed(format!(".quoratepb.Command.operation.{operation}"));
     }
     tonic_prost_build::configure()

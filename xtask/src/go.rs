@@ -14,7 +14,7 @@ use crate::{last_release, run};
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: the longest first, so that the lanes end together.
-pub(crate) const SUITES: [&str; 17] = [
+pub(crate) const SUITES: [&str; 18] = [
     "cluster",
     "v2",
     "conformance",
@@ -31,6 +31,7 @@ pub(crate) const SUITES: [&str; 17] = [
     KUBERNETES,
     "tls",
     "services",
+    "operator",
     "packages",
 ];
 

@@ -56,7 +56,10 @@ pub fn write(
     for record in moment.records()? {
         let record = record?;
         let Revision { main, sub } = record.revision;
-        put_message(&mut list, &BackupRecord { main, sub, deletion: record.deletion, key_value: record.key_value });
+        put_message(
+            &mut list,
+            &BackupRecord { main, sub, deletion: record.deletion, key_value: record.key_value, author: record.author },
+        );
         if list.len() >= PIECE_BYTES {
             put(Kind::Records, &list)?;
             list.clear();

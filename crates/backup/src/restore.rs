@@ -16,6 +16,7 @@ use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint};
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::disk::Disk;
+use quorate_store::storage::revlog::Record;
 use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::sync::Arc;
@@ -117,8 +118,8 @@ impl<'a> Source<'a> {
     pub fn seed(&self, seed: &mut StoreSeed, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
         let mut reading = Reading::default();
         self.read(&[self.base()], &mut 0, progress, |head, body| {
-            for BackupRecord { main, sub, deletion, key_value } in reading.take(head, body)? {
-                seed.append(Revision { main, sub }, deletion, &key_value)?;
+            for BackupRecord { main, sub, deletion, key_value, author } in reading.take(head, body)? {
+                seed.append_record(&Record { revision: Revision { main, sub }, deletion, key_value, author })?;
             }
             Ok(())
         })?;

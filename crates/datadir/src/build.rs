@@ -179,8 +179,7 @@ fn make<'a>(
         // The first leader says which version its cluster speaks.
         checkpoint.cluster_version = String::new();
         checkpoint.downgrade_target = String::new();
-        // It also raises the feature level, and starts the clock of the v2 tree at the time of day.
-        checkpoint.feature_level = 0;
+        // It also starts the clock of the v2 tree at the time of day. The feature level stays, since the records may need it.
         if let Some(tree) = &mut checkpoint.v2 {
             tree.time_ns = 0;
         }

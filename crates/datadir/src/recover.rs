@@ -188,7 +188,7 @@ impl Source {
     fn copy(&self, seed: &mut StoreSeed, progress: &mut dyn FnMut(u64)) -> anyhow::Result<()> {
         let mut count = 0;
         let mut take = |record: Record| {
-            seed.append(record.revision, record.deletion, &record.key_value)?;
+            seed.append_record(&record)?;
             count += 1;
             progress(count);
             Ok(())

@@ -39,7 +39,7 @@ impl Marked {
         let following = record.as_ref().map_or(i64::MAX, |record| record.revision.main);
         let Some(revision) = marker_before(&mut self.marker, following) else { return Ok(record) };
         self.held = record;
-        Ok(Some(Record { revision, deletion: false, key_value: Bytes::new() }))
+        Ok(Some(Record { revision, deletion: false, key_value: Bytes::new(), author: Bytes::new() }))
     }
 }
 

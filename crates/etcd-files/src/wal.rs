@@ -341,7 +341,7 @@ fn batch_of(request: &Bytes) -> Option<Bytes> {
     // The store reports the outcome only of a command with an id. etcd 3.4 does not note that it has applied AuthEnable,
     // so that entry may come a second time, and its refusal means nothing.
     let id = u64::from(!matches!(operation, Operation::AuthEnable(_)));
-    let command = Command { id, operation: Some(operation), caller, allowance: None };
+    let command = Command { id, operation: Some(operation), caller, ..Command::default() };
     Some(CommandBatch { commands: vec![command] }.encode_to_vec().into())
 }
 

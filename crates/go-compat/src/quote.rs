@@ -14,6 +14,14 @@ pub fn quote(bytes: &[u8]) -> String {
     quoted
 }
 
+/// Returns [`quote`] without its outer quotes. A name in this form cannot break a line or a terminal.
+pub fn escape(bytes: &[u8]) -> String {
+    let mut text = quote(bytes);
+    text.pop();
+    text.remove(0);
+    text
+}
+
 /// Go's `%#q` of a word: in backquotes as it is, or as [`quote`] writes it where that would not be plain to see.
 pub fn backquote(text: &str) -> String {
     let is_hidden = |character: char| matches!(character, '`' | '\x7f' | '\u{feff}' | '\0'..' ') && character != '\t';

@@ -324,7 +324,11 @@ impl MemberHandle {
         caller: Option<Caller>,
         operation: Operation,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + '_ {
-        self.propose_noted(NO_CONNECTION, None, Command { id: 0, operation: Some(operation), caller, allowance: None })
+        self.propose_noted(
+            NO_CONNECTION,
+            None,
+            Command { id: 0, operation: Some(operation), caller, ..Command::default() },
+        )
     }
 
     /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, the command's id is stored
@@ -372,9 +376,10 @@ impl MemberHandle {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // An older member would ignore the allowance, and apply a command that the other members refuse.
+        // An older member would ignore the allowance, and apply a command that the other members refuse. It would also ignore the author.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
+            command.author.clear();
         }
 
         let priority = priority(operation);

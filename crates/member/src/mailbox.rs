@@ -192,7 +192,7 @@ mod tests {
     }
 
     fn command(id: u64) -> Command {
-        Command { id, operation: None, caller: None, allowance: None }
+        Command { id, operation: None, ..Command::default() }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use crate::shares::{NO_CONNECTION, Priority, may_hold};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -32,6 +33,18 @@ pub enum Resource {
     Answers,
     /// Bytes of watchers and their keys.
     Watchers,
+}
+
+impl Resource {
+    /// Returns the reason for closing a connection that holds too much of this resource.
+    fn excess(self) -> &'static str {
+        match self {
+            Self::Calls => "its calls leave no room for those of others",
+            Self::Requests => "requests that it began and did not finish leave no room for others",
+            Self::Watchers => "its watchers leave no room for those of others",
+            Self::Answers => "its client does not take its answers",
+        }
+    }
 }
 
 const KINDS: usize = 4;
@@ -81,9 +94,11 @@ struct Load {
     number: u32,
     remote: Option<Arc<String>>,
     own: [AtomicUsize; KINDS],
-    /// The resource for which the connection must be closed. Unset while the connection may stay open.
-    cut_for: OnceLock<Resource>,
+    /// The reason why the connection must be closed. Unset while the connection may stay open.
+    cut_for: OnceLock<&'static str>,
     cut: Notify,
+    /// What the program that serves the connection keeps about it.
+    attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 /// The usage of one bound after an addition.
@@ -123,6 +138,7 @@ impl Loads {
             own: Default::default(),
             cut_for: OnceLock::new(),
             cut: Notify::new(),
+            attachment: OnceLock::new(),
         })
     }
 
@@ -130,6 +146,11 @@ impl Loads {
     /// closed.
     pub fn unattributed(self: &Arc<Self>) -> Opened {
         Opened(self.load(NO_CONNECTION, None))
+    }
+
+    /// Returns the open connections.
+    pub fn connections(&self) -> Vec<Opened> {
+        self.connections.lock().open.values().cloned().map(Opened).collect()
     }
 
     /// Returns how much of a resource all connections hold together.
@@ -158,15 +179,19 @@ impl Loads {
             self.bound(what).heaviest.store(most, Relaxed);
             let Some(heaviest) = heaviest.filter(|_| most > least) else { return false };
             staying = staying.saturating_sub(most);
-            if heaviest.cut_for.set(what).is_ok() {
-                heaviest.cut.notify_one();
-            }
+            heaviest.close(what.excess());
         }
         true
     }
 }
 
 impl Load {
+    fn close(&self, reason: &'static str) {
+        if self.cut_for.set(reason).is_ok() {
+            self.cut.notify_one();
+        }
+    }
+
     fn own(&self, what: Resource) -> &AtomicUsize {
         &self.own[what as usize]
     }
@@ -249,6 +274,31 @@ impl Opened {
         self.0.take(what, amount, priority).then(|| MemoryPermit { connection: self.clone(), what, amount })
     }
 
+    /// Returns how much of a resource this connection holds.
+    pub fn held(&self, what: Resource) -> usize {
+        self.0.own(what).load(Relaxed)
+    }
+
+    /// Keeps a value with the connection. Only the first call has an effect.
+    pub fn attach(&self, value: impl Any + Send + Sync) {
+        let _ = self.0.attachment.set(Box::new(value));
+    }
+
+    /// Returns the value that [`Self::attach`] was given, if it has this type.
+    pub fn attached<T: Any>(&self) -> Option<&T> {
+        self.0.attachment.get()?.downcast_ref()
+    }
+
+    /// Closes the connection without waiting for its calls, and logs the reason.
+    pub fn close(&self, reason: &'static str) {
+        self.0.close(reason);
+    }
+
+    /// Returns the reason why this process closes the connection, if it does.
+    pub fn close_reason(&self) -> Option<&'static str> {
+        self.0.cut_for.get().copied()
+    }
+
     /// Returns the client's address.
     pub fn address(&self) -> Option<&str> {
         self.0.remote.as_deref().map(String::as_str)
@@ -292,16 +342,11 @@ impl Opened {
         self.nothing(Resource::Calls)
     }
 
-    /// Waits until the connection must be closed to make room for others, and logs the reason.
+    /// Waits until the connection must be closed, and logs the reason.
     pub async fn cut(&self) {
         self.0.cut.notified().await;
         let remote = self.address().unwrap_or_default();
-        let reason = match self.0.cut_for.get() {
-            Some(Resource::Calls) => "its calls leave no room for those of others",
-            Some(Resource::Requests) => "requests that it began and did not finish leave no room for others",
-            Some(Resource::Watchers) => "its watchers leave no room for those of others",
-            Some(Resource::Answers) | None => "its client does not take its answers",
-        };
+        let reason = self.close_reason().unwrap_or_default();
         tracing::warn!("remote-addr" = remote, "closed a connection: {reason}");
     }
 

@@ -100,7 +100,7 @@ fn change_to(change: Option<(u64, Action)>, index: u64, term: u64) -> LogEntry {
         action: action as i32,
         ..MemberChange::default()
     };
-    let command = Command { id: 0, operation: Some(Operation::MemberChange(change)), caller: None, allowance: None };
+    let command = Command { id: 0, operation: Some(Operation::MemberChange(change)), ..Command::default() };
     let step = MembersStep { change_type: u32::from(action == Action::Remove), node_id: member };
     change_entry(index, term, Some(step), Bytes::from(command.encode_to_vec()))
 }

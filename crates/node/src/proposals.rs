@@ -182,7 +182,7 @@ impl Proposals {
     /// Queues a command that the node issues itself, such as a promotion or a digest report. No limit applies here,
     /// because the calling functions issue few commands.
     pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
-        self.push(now_ms, Command { id: 0, operation: Some(operation), caller, allowance: None }, Origin::Here);
+        self.push(now_ms, Command { id: 0, operation: Some(operation), caller, ..Command::default() }, Origin::Here);
     }
 
     fn push(&mut self, since_ms: u64, command: Command, origin: Origin) {

@@ -144,6 +144,12 @@ methods! {
     MoveLeader "etcdserverpb.Maintenance" "MoveLeader" Unary Root [NoData] FLAT at "maintenance/transfer-leadership";
     Downgrade "etcdserverpb.Maintenance" "Downgrade" Unary Root [] FLAT at "maintenance/downgrade";
     Backup "quoratepb.Maintenance" "Backup" Unary Root [] FLAT;
+    Activity "quoratepb.Maintenance" "Activity" Unary Root [ReadOnly Learner NoData] FLAT at "quorate/activity";
+    Kill "quoratepb.Maintenance" "Kill" Unary Root [Learner NoData] FLAT at "quorate/kill";
+    Limit "quoratepb.Maintenance" "Limit" Unary Root [] QUORATEPB_LIMITREQUEST at "quorate/limit";
+    Usage "quoratepb.Maintenance" "Usage" Unary Root [ReadOnly Learner] FLAT at "quorate/usage";
+    History "quoratepb.Maintenance" "History" Unary ByRequest [ReadOnly] FLAT at "quorate/history";
+    Browse "quoratepb.Maintenance" "Browse" Unary ByRequest [ReadOnly] FLAT at "quorate/browse";
     AuthEnable "etcdserverpb.Auth" "AuthEnable" Unary Root [] FLAT at "auth/enable";
     AuthDisable "etcdserverpb.Auth" "AuthDisable" Unary Root [] FLAT at "auth/disable";
     AuthStatus "etcdserverpb.Auth" "AuthStatus" Unary Anonymous [ReadOnly] FLAT at "auth/status";
@@ -177,6 +183,7 @@ impl Method {
     /// Whether it keeps a cluster alive, so that it is served also when clients ask for too much.
     pub fn is_vital(self) -> bool {
         !matches!(self.service(), "etcdserverpb.KV" | "etcdserverpb.Watch" | "v3lockpb.Lock" | "v3electionpb.Election")
+            && !matches!(self, Self::History | Self::Browse)
     }
 
     /// What etcd calls the work of such a call in its traces; it names no more than these.

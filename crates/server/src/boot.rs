@@ -13,12 +13,14 @@ mod settings;
 
 pub use ready::Greeting;
 
+use crate::activity::Activity;
+use crate::audit::AuditLog;
 use crate::auth::Authenticator;
 use crate::auto::Token;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::dns::DnsServer;
-use crate::request::Gate;
+use crate::request::{Gate, Observers};
 use crate::state::ServerState;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, lock_folders, open_data};
@@ -46,6 +48,8 @@ use tokio::time::{timeout, timeout_at};
 const BLOCKING_THREADS_MAX: usize = 16;
 /// How long a member that stops waits to hear that its last upload lacks nothing.
 const LAST_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a member that stops waits for the last lines of its audit log.
+const AUDIT_TIMEOUT: Duration = Duration::from_millis(300);
 /// A stop that takes longer ends without its last checkpoint. The log has all changes.
 const STOP_TIMEOUT: Duration = Duration::from_millis(1_400);
 
@@ -56,6 +60,7 @@ struct Prepared {
     backup_key: Option<Key>,
     claims: Claims,
     dns: Option<DnsServer>,
+    audit: Option<Arc<AuditLog>>,
     metrics: Arc<Metrics>,
 }
 
@@ -64,6 +69,7 @@ struct Server {
     member: RunningMember,
     backup: Arc<Backup>,
     clients: Clients,
+    audit: Option<Arc<AuditLog>>,
     /// Becomes true when clients are served.
     readiness: watch::Receiver<bool>,
     /// Asks listeners and connections to end.
@@ -123,12 +129,18 @@ impl Prepared {
         ensure_can_begin(config)?;
 
         let tls = Tls::load(config)?;
+        let metrics = Arc::new(Metrics::with_detail(config.operability.metrics));
         Ok(Self {
             authenticator: Authenticator::start(&config.tokens, config.bcrypt_cost)?,
             backup_key: config.backup.key()?,
             claims: Claims::new(config, &tls)?,
             dns: config.dns.as_ref().map(DnsServer::bind).transpose()?,
-            metrics: Arc::new(Metrics::with_detail(config.operability.metrics)),
+            audit: config
+                .audit
+                .as_ref()
+                .map(|audit| AuditLog::start(audit, &config.name, metrics.clone()))
+                .transpose()?,
+            metrics,
             tls,
         })
     }
@@ -142,7 +154,7 @@ impl Server {
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
-        let Prepared { tls, authenticator, backup_key, claims, dns, metrics } = prepared;
+        let Prepared { tls, authenticator, backup_key, claims, dns, audit, metrics } = prepared;
         let listeners = claims.listen()?;
 
         let rights_are_certain = data.rights_are_certain();
@@ -170,18 +182,24 @@ impl Server {
         });
         let (tracer, exporting) = tracing.unzip();
 
+        let loads = Loads::new();
+        let activity = Arc::new(Activity::new(handle.clone(), loads.clone()));
+        tokio::spawn(activity.clone().run(peers.clone()));
+
         let settings = settings::of_requests(&config, threads.count(), stopped.clone());
+        let observers = Observers { metrics: metrics.clone(), tracer, activity, audit: audit.clone() };
         let gate =
-            Gate::new(handle.clone(), peers.clone(), backup.clone(), authenticator, metrics.clone(), tracer, settings);
+            Arc::new(Gate::new(handle.clone(), peers.clone(), backup.clone(), authenticator, observers, settings));
+        tokio::spawn(gate.clone().keep_limits());
         let server = Arc::new(ServerState {
-            gate: Arc::new(gate),
+            gate,
             handle: handle.clone(),
             metrics,
             features: config.operability.features,
             debug_pages: config.operability.debug_pages,
             http: config.http.clone(),
             connection: config.connection,
-            loads: Loads::new(),
+            loads,
             threads,
             certificates: tls.certificates(),
         });
@@ -194,7 +212,7 @@ impl Server {
 
         let served = std::mem::take(&mut clients.served);
         let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
-        Ok(Self { member, backup, clients, readiness, stop, publishing, exporting })
+        Ok(Self { member, backup, clients, audit, readiness, stop, publishing, exporting })
     }
 
     /// Serves until a signal arrives or the cluster removes this member, and then stops.
@@ -232,6 +250,11 @@ impl Server {
         let parted = Instant::now();
         self.backup.finish().await;
         self.member.stop(deadline + parted.elapsed()).await;
+        if let Some(audit) = self.audit {
+            // The calls that were refused a moment ago still have to end, and write their lines.
+            task::yield_now().await;
+            audit.stop(Instant::now() + AUDIT_TIMEOUT);
+        }
 
         // Spans that the collector has not taken by the deadline are lost.
         if let Some(exporting) = self.exporting {

@@ -1,6 +1,8 @@
 //! The client port, what is served there, and how a process begins.
 
+mod activity;
 mod api;
+mod audit;
 pub mod auth;
 mod auto;
 mod backup;

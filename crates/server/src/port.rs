@@ -2,6 +2,7 @@
 //!
 //! This module serves nothing itself: it passes gRPC calls to [`crate::api`] and plain HTTP to [`crate::http`].
 
+use crate::activity::Client;
 use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
 use crate::http as plain_http;
 use crate::request::{ClientProtocol, Origin};
@@ -37,6 +38,8 @@ pub(crate) async fn accept_clients(
 /// Serves a connection until the client closes it, or until `shutdown` is true and the calls in flight have finished.
 async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerState>, shutdown: watch::Receiver<bool>) {
     let (info, load) = ConnectionInfo::open(&accepted, traffic, &shared.loads);
+    let activity = shared.gate.activity.clone();
+    activity.open(&info.connection);
     shared.metrics.counts.client_connections.add(1);
     let metrics = shared.metrics.clone();
     let settings = shared.connection;
@@ -49,8 +52,12 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
     let answer = move |request| answer(&shared, &client, request);
     let answers = (answer, Some(Box::new(whole) as connection::Answerer));
 
-    if let Err(error) = connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
-        tracing::debug!(error = %error, "client connection ended");
+    match connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
+        Ok(()) => activity.close(&info.connection, "the client closed it"),
+        Err(error) => {
+            tracing::debug!(error = %error, "client connection ended");
+            activity.close(&info.connection, &error.to_string());
+        }
     }
     drop(closed);
 }
@@ -92,6 +99,7 @@ fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
         return Begun::Plain(answer_plain(server, info, Sent::arriving(request)));
     }
 
+    note_library(info, &request);
     let path = full_path(&request);
     match Method::find(path) {
         Some(method) => {
@@ -105,8 +113,15 @@ fn begin(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Inco
     }
 }
 
+fn note_library<B>(info: &ConnectionInfo, request: &Request<B>) {
+    if let Some(client) = Client::of(&info.connection) {
+        client.note_library(request.headers());
+    }
+}
+
 /// Answers a request that is not a gRPC call.
 fn answer_plain(server: &Arc<ServerState>, info: &ConnectionInfo, request: Request<Sent>) -> Answering {
+    note_library(info, &request);
     match refuse_invalid_call(info, &request) {
         Some(refusal) => Box::pin(ready(refusal)),
         None => plain_http::answer(server, info, request),

@@ -51,7 +51,7 @@ fn shuffled() -> Vec<u64> {
 }
 
 fn version(main: i64) -> Version {
-    let location = Location { segment: 1, offset: main as u32, length: 100 };
+    let location = Location { segment: 1, offset: main as u32, length: 100, author_bytes: 0 };
     Version { main, sub: 0, create_revision: main, version: 1, lease: 0, location }
 }
 
@@ -101,7 +101,7 @@ fn write_log(disk: &Arc<dyn Disk>, keys: &[Vec<u8>]) -> Vec<SegmentRef> {
     let payloads: Vec<(i64, Vec<u8>)> = keys.iter().zip(2..).map(|(key, main)| payload(key, main)).collect();
     let (elapsed, ()) = timed(|| {
         for (main, payload) in &payloads {
-            log.append(Revision { main: *main, sub: 0 }, false, payload).expect("the disk is memory");
+            log.append(Revision { main: *main, sub: 0 }, false, payload, &[]).expect("the disk is memory");
         }
     });
     let references = log.sync().expect("the disk is memory");

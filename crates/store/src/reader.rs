@@ -3,8 +3,11 @@
 //!
 //! Range requests are implemented in [`scan`], and read-only transactions in `txns`.
 
+mod browse;
+mod history;
 mod txns;
 pub mod upkeep;
+mod usage;
 
 pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
 pub use txns::{Turn, TxnReading};
@@ -27,8 +30,8 @@ use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
 use crate::watch::WatchHub;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{AlarmMember, Member, RangeRequest};
-use quorate_proto::quoratepb::Caller;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{Caller, LimitStatus};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
@@ -318,6 +321,16 @@ impl StoreReader {
     /// Returns the users, roles and permissions of the applied state.
     pub fn auth(&self) -> Arc<AuthView> {
         self.core.auth.read().clone()
+    }
+
+    /// Returns the limits that operators have set, oldest first.
+    pub fn limits(&self) -> Vec<LimitStatus> {
+        self.core.state.read().limits.statuses()
+    }
+
+    /// Returns a number that changes whenever the limits change, and is 0 while there are none. Takes no lock.
+    pub fn limits_mark(&self) -> u64 {
+        self.core.limits_mark.load(Acquire)
     }
 
     /// Returns whether auth is enabled. Takes no lock.

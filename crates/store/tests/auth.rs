@@ -347,7 +347,7 @@ fn run(seed: u64) -> (usize, usize) {
             cluster: false,
         });
         let expected = model.apply(caller.as_ref(), &operation);
-        let command = Command { id: step, operation: Some(operation.clone()), caller, allowance: None };
+        let command = Command { id: step, operation: Some(operation.clone()), caller, ..Command::default() };
         let batch = CommandBatch { commands: vec![command] }.encode_to_vec();
         let mut outcome = store.apply_commands(step, 1, batch.into(), &|_| true).unwrap();
         let answered = outcome.replies.remove(0).1.map(|reply| assert_eq!(reply.revision, 1));

@@ -37,7 +37,7 @@ impl Member {
 
     fn apply(&mut self, operation: Operation, allowance: Option<Cost>) -> Result<(), Error> {
         self.index += 1;
-        let command = Command { id: 1, operation: Some(operation), caller: None, allowance };
+        let command = Command { id: 1, operation: Some(operation), caller: None, allowance, ..Command::default() };
         let batch = CommandBatch { commands: vec![command] }.encode_to_vec();
         let mut outcome = self.store.apply_commands(self.index, 1, batch.into(), &|_| true).unwrap();
         outcome.replies.pop().expect("an answer").1.map(drop)

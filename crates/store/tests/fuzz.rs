@@ -96,13 +96,13 @@ fn commands() -> Vec<Operation> {
         }));
     }
     commands.push(Operation::Compact(CompactionRequest { revision: 30, physical: false }));
-    commands.push(Operation::LeaseExpire(LeaseExpire { id: 8, term: 1, renewals: 0 }));
+    commands.push(Operation::LeaseExpire(LeaseExpire { id: 8, term: 1, renewals: 0, unix_s: 0 }));
     commands.push(Operation::LeaseRevoke(LeaseRevokeRequest { id: 9 }));
     commands
 }
 
 fn batch(operation: Operation) -> Bytes {
-    CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }] }
+    CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), ..Command::default() }] }
         .encode_to_vec()
         .into()
 }
@@ -116,7 +116,7 @@ fn sample() -> (MemoryDisk, Store) {
     }
     let member = Member { id: 3, name: "three".into(), peer_ur_ls: vec!["http://h:1".into()], ..Member::default() };
     let change = Operation::MemberChange(MemberChange { member: Some(member), ..MemberChange::default() });
-    let change = Command { id: 1, operation: Some(change), caller: None, allowance: None }.encode_to_vec().into();
+    let change = Command { id: 1, operation: Some(change), ..Command::default() }.encode_to_vec().into();
     let conf_state = ConfState { voters: vec![3], ..ConfState::default() };
     store.apply_members(1_000, 1, Ok(conf_state), &change, &|_| true);
     while store.maintain(600).unwrap() {}

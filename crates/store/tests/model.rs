@@ -232,9 +232,8 @@ impl Bench {
 
     fn apply(&mut self, operation: Operation) -> Result<Reply, Error> {
         self.index += 1;
-        let batch = CommandBatch {
-            commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }],
-        };
+        let batch =
+            CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), ..Command::default() }] };
         let bytes = Bytes::from(batch.encode_to_vec());
         let mut answers = [&mut self.busy, &mut self.quiet].map(|store| {
             let outcome = store.apply_commands(self.index, 1, bytes.clone(), &|_| true).unwrap();

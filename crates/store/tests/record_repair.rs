@@ -40,7 +40,7 @@ fn open(disk: &Arc<MemoryDisk>, segment_bytes: u32) -> Store {
 }
 
 fn batch(operations: Vec<Operation>) -> Bytes {
-    let command = |operation| Command { id: 1, operation: Some(operation), caller: None, allowance: None };
+    let command = |operation| Command { id: 1, operation: Some(operation), ..Command::default() };
     CommandBatch { commands: operations.into_iter().map(command).collect() }.encode_to_vec().into()
 }
 

@@ -37,8 +37,7 @@ fn imported() -> Arc<MemoryDisk> {
 
 fn apply(store: &mut Store, operation: Operation) {
     let index = store.reader().applied_index() + 1;
-    let batch =
-        CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }] };
+    let batch = CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), ..Command::default() }] };
     let outcome = store.apply_commands(index, 1, batch.encode_to_vec().into(), &|_| true).unwrap();
     assert!(outcome.replies[0].1.is_ok(), "{:?}", outcome.replies);
 }

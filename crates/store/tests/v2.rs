@@ -107,7 +107,7 @@ impl Machine {
     }
 
     fn apply(&mut self, operation: Operation) -> String {
-        let command = Command { id: 1, operation: Some(operation), caller: None, allowance: None };
+        let command = Command { id: 1, operation: Some(operation), ..Command::default() };
         let batch = Bytes::from(CommandBatch { commands: vec![command] }.encode_to_vec());
         let (index, term) = (self.entries.len() as u64 + 1, self.term);
         self.entries.push((index, term, batch.clone()));

@@ -36,9 +36,8 @@ impl Writer {
 
     fn apply(&mut self, operation: Operation) {
         self.index += 1;
-        let batch = CommandBatch {
-            commands: vec![Command { id: 1, operation: Some(operation), caller: None, allowance: None }],
-        };
+        let batch =
+            CommandBatch { commands: vec![Command { id: 1, operation: Some(operation), ..Command::default() }] };
         let outcome = self.store.apply_commands(self.index, 1, batch.encode_to_vec().into(), &|_| true).unwrap();
         assert!(outcome.replies[0].1.is_ok(), "{:?}", outcome.replies[0].1);
     }

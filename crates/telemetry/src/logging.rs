@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use quorate_go_compat::Moment;
 use quorate_go_compat::io_text;
 use reading::ReadOutput;
-use rotation::RotatingFile;
+pub use rotation::RotatingFile;
 use sampling::Sampler;
 use std::borrow::Cow;
 use std::fmt::{Debug, Write as _};

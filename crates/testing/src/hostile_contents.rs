@@ -107,7 +107,9 @@ pub fn forged_record(main: i64, key: impl Into<Bytes>) -> Vec<u8> {
     let value = Bytes::from_static(b"forged");
     let fields = KeyValue { key: key.into(), create_revision: main, mod_revision: main, version: 1, value, lease: 0 };
     let key_value = fields.encode_to_vec().into();
-    Record { revision: Revision { main, sub: 0 }, deletion: false, key_value }.encode().to_vec()
+    Record { revision: Revision { main, sub: 0 }, deletion: false, key_value, author: Default::default() }
+        .encode()
+        .to_vec()
 }
 
 /// A key that makes the footer of the segment that it begins look like a record: the footer's first bytes are 0, the key's length and

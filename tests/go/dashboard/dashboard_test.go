@@ -396,7 +396,7 @@ func TestNarrowScreens(t *testing.T) {
 	put(t, client, key, strings.Repeat("value", 100))
 	p := open(t, s, "")
 	do(p, chromedp.EmulateViewport(390, 844))
-	for view, words := range map[string]string{"#cluster": "leader", "#keys?prefix=app/&key=" + key: "longlong", "#leases": "no leases"} {
+	for view, words := range map[string]string{"#cluster": "leader", "#keys?prefix=app/&key=" + key: "longlong", "#leases": "no leases", "#clients?by=keys": "longlong"} {
 		do(p, chromedp.Evaluate[bool](fmt.Sprintf("location.hash = %q, true", view)))
 		p.await("main", words)
 		if width := do(p, chromedp.Evaluate[int]("document.documentElement.scrollWidth")); width != 390 {
@@ -518,8 +518,13 @@ func TestAuthAndTLS(t *testing.T) {
 	logIn("anna", "anna-password")
 	p.await("#user", "anna")
 	p.await("#state", "healthy")
+	p.await("#crumbs", "mine/")
+	p.press("Clients")
+	p.await("#heaviest", "Only a user with the role root")
+	p.press("Keys")
+	p.press("all")
 	p.await("#keys", "Permission denied")
-	p.submit("#browse", map[string]string{"#prefix": "mine/"})
+	p.press("mine/")
 	p.press("a")
 	p.await("#value", "for-me")
 	p.press("Edit")

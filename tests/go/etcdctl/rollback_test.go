@@ -3,6 +3,7 @@ package etcdctl
 import (
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -29,6 +30,10 @@ func TestRollback(t *testing.T) {
 					return fmt.Sprintf("%v\n%s", err, text)
 				}
 				return string(text)
+			}
+			// Only Quorate knows the authors.
+			history := func(key string) string {
+				return regexp.MustCompile(`(?m) \(\S+Z, from 127\S+\)$`).ReplaceAllString(ctl("history", key), "")
 			}
 			expect := func(got, expected string) {
 				t.Helper()
@@ -58,9 +63,9 @@ func TestRollback(t *testing.T) {
 			for i := range 300 {
 				put(fmt.Sprintf("config/many/%03d", i), "new")
 			}
-			expect(ctl("history", "config/a"), fmt.Sprintf("revision %d: \"1\"\nrevision %d: \"2\\nline\"\n", first, changed))
-			expect(ctl("history", "config/b"), fmt.Sprintf("revision %d: \"1\"\nrevision %d: deleted\n", first+1, changed+1))
-			expect(ctl("history", "nosuch"), "")
+			expect(history("config/a"), fmt.Sprintf("revision %d: \"1\"\nrevision %d: \"2\\nline\"\n", first, changed))
+			expect(history("config/b"), fmt.Sprintf("revision %d: \"1\"\nrevision %d: deleted\n", first+1, changed+1))
+			expect(history("nosuch"), "")
 
 			newest := fmt.Sprintln(changed + 304)
 			expect(ctl("revision"), newest)
@@ -110,7 +115,7 @@ func TestRollback(t *testing.T) {
 			expect(ctl("rollback", "config/", to), moment+fmt.Sprintf("\n0 keys to write for revision %d.\nLeft as they are, because on leases: 1 key.\n", good))
 
 			Must(t, second(client.Compact(t.Context(), changed)))
-			expect(ctl("history", "config/a"), fmt.Sprintf("revision %d: \"2\\nline\"\nrevision %d: \"1\"\n", changed, now.Kvs[0].ModRevision))
+			expect(history("config/a"), fmt.Sprintf("revision %d: \"2\\nline\"\nrevision %d: \"1\"\n", changed, now.Kvs[0].ModRevision))
 			if refused := ctl("rollback", "config/", to); !strings.Contains(refused, "only a backup still has these keys (--backup=URL)") {
 				t.Error(refused)
 			}

@@ -7,11 +7,12 @@ import (
 )
 
 // StartProxy starts a gRPC proxy in front of the member and waits until it serves. The result has the proxy's address, process and log.
-func (s *Server) StartProxy() *Server {
+func (s *Server) StartProxy(flags ...string) *Server {
 	s.t.Helper()
 	proxy := NewServer(s.t, s.binary, "proxy")
 	command := exec.Command(s.binary, "grpc-proxy", "start", "--endpoints", s.ClientURL,
 		"--listen-addr", proxy.Endpoint(), "--advertise-client-url", proxy.Endpoint())
+	command.Args = append(command.Args, flags...)
 	command.Stdout, command.Stderr = proxy.log, proxy.log
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := launch(command); err != nil {

@@ -117,8 +117,7 @@ pub(super) fn find<Action>(
         let command = *path.last().expect("the path starts with the root");
         let Some(position) = first_word(&flags_of(&path), &arguments) else { return Ok((path, arguments)) };
         let word = &arguments[position];
-        let child = child(command, word);
-        match child {
+        match command.find_child(word) {
             Some(child) => {
                 arguments.remove(position);
                 path.push(child);
@@ -136,16 +135,6 @@ pub(super) fn find<Action>(
             None => return Ok((path, arguments)),
         }
     }
-}
-
-/// The child of a name, of another name for it, or of a name that nothing else begins like.
-fn child<Action>(command: &'static Command<Action>, word: &str) -> Option<&'static Command<Action>> {
-    let names = |child: &Command<Action>| std::iter::once(child.name()).chain(child.aliases.iter().copied());
-    if let Some(child) = command.children.iter().find(|child| names(child).any(|name| name == word)) {
-        return Some(child);
-    }
-    let mut begins = command.children.iter().filter(|child| names(child).any(|name| name.starts_with(word)));
-    begins.next().filter(|_| begins.next().is_none())
 }
 
 /// The place of the first word that is neither a flag nor a flag's value. A flag that is not known at this level is

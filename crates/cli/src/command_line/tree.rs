@@ -31,6 +31,8 @@ pub(crate) struct Command<Action: 'static> {
     pub(crate) children: &'static [Self],
     /// Whether etcd's tool has no such command: under its name, nothing tells of it.
     pub(crate) is_own: bool,
+    /// Whether an abbreviation that also fits an older sibling means that sibling.
+    pub(crate) is_newer: bool,
     /// Of the first command: whether etcd's tool answers `--help` with the usage alone.
     pub(crate) helps_briefly: bool,
     /// None for a command that only groups others.
@@ -55,6 +57,7 @@ impl<Action> Command<Action> {
             shows_inherited: true,
             children,
             is_own: false,
+            is_newer: false,
             helps_briefly: false,
             action: None,
         }
@@ -104,6 +107,25 @@ impl<Action> Command<Action> {
     pub(crate) const fn own(mut self) -> Self {
         self.is_own = true;
         self
+    }
+
+    /// Returns the same command, which leaves the abbreviations of its older siblings to them.
+    pub(crate) const fn newer(mut self) -> Self {
+        self.is_newer = true;
+        self
+    }
+
+    /// Returns the subcommand that has this word as its name or alias, or whose name is the only one that begins with it.
+    pub(crate) fn find_child(&self, word: &str) -> Option<&'static Self> {
+        let names = |child: &Self| std::iter::once(child.name()).chain(child.aliases.iter().copied());
+        if let Some(child) = self.children.iter().find(|child| names(child).any(|name| name == word)) {
+            return Some(child);
+        }
+
+        let matching = || self.children.iter().filter(|child| names(child).any(|name| name.starts_with(word)));
+        let has_older = matching().any(|child| !child.is_newer);
+        let mut candidates = matching().filter(|child| !(has_older && child.is_newer));
+        candidates.next().filter(|_| candidates.next().is_none())
     }
 
     /// Returns the subcommand of this name, which must exist.

@@ -4,6 +4,7 @@
 //! scripts and error texts are made of them.
 
 mod accounts;
+mod activity;
 mod cluster;
 mod keys;
 mod leases;
@@ -15,6 +16,7 @@ use super::invocation::{Action, OWN_PROGRAM};
 use super::settings;
 use crate::command_line::tree::Command;
 use accounts::{AUTH, OWN_AUTH, ROLE, USER};
+use activity::{CLIENTS, DU, LIMIT, SLOW};
 use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
 use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
@@ -70,13 +72,17 @@ static OWN_ROOT: Command<Action> = Command {
         WATCH,
         ALARM,
         BACKUP,
+        CLIENTS,
         DEFRAG,
         DOWNGRADE,
+        DU,
         ENDPOINT,
         HEALTH,
         IMPORT,
+        LIMIT,
         OWN_MEMBER,
         MOVE_LEADER,
+        SLOW,
         SNAPSHOT,
         TOP,
         DISCOVER,
@@ -154,6 +160,23 @@ mod tests {
                 parents.push(child);
             }
         }
+    }
+
+    #[test]
+    fn abbreviations_of_released_commands_keep_their_meaning() {
+        let released = "compaction del get history lease put revision rollback txn watch alarm backup defrag downgrade endpoint health \
+                        import member move-leader snapshot top discover elect lock members observe register auth role user check \
+                        completion help make-mirror man options version";
+        let released: Vec<&str> = released.split_whitespace().collect();
+
+        for name in &released {
+            let is_unique =
+                |start: &&str| start == name || released.iter().filter(|other| other.starts_with(*start)).count() == 1;
+            for start in (1..=name.len()).map(|length| &name[..length]).filter(is_unique) {
+                assert_eq!(OWN_ROOT.find_child(start).map(Command::name), Some(*name), "{start}");
+            }
+        }
+        assert_eq!(OWN_ROOT.find_child("sl").map(Command::name), Some("slow"));
     }
 
     #[test]

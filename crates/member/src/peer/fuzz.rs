@@ -27,8 +27,8 @@ fn messages() -> Vec<PeerMessage> {
     let nested = RequestOp { request: Some(Request::RequestTxn(inner)) };
     let txn = TxnRequest { success: vec![nested, operation], ..TxnRequest::default() };
     let commands = vec![
-        Command { id: 1, operation: Some(Operation::Put(put)), caller: None, allowance: None },
-        Command { id: 2, operation: Some(Operation::Txn(txn)), caller: None, allowance: None },
+        Command { id: 1, operation: Some(Operation::Put(put)), ..Command::default() },
+        Command { id: 2, operation: Some(Operation::Txn(txn)), ..Command::default() },
     ];
     let data = Bytes::from(CommandBatch { commands: commands.clone() }.encode_to_vec());
     let entry = |index| LogEntry { term: 3, index, data: data.clone(), ..LogEntry::default() };

@@ -23,7 +23,7 @@ fn apply_loop(members: u64) -> ApplyLoop<&'static str> {
 
 fn put(index: u64) -> CommittedEntry {
     let put = PutRequest { key: Bytes::from(format!("{index}")), ..PutRequest::default() };
-    let command = Command { id: index, operation: Some(Operation::Put(put)), caller: None, allowance: None };
+    let command = Command { id: index, operation: Some(Operation::Put(put)), ..Command::default() };
     let batch = CommandBatch { commands: vec![command] };
     CommittedEntry { index, term: 1, payload: Payload::Commands(batch.encode_to_vec().into()) }
 }

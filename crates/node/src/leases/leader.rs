@@ -264,7 +264,7 @@ impl LeaseLeader {
 
         let due = std::iter::from_fn(|| clocks.take_due(now_ms)).take(EXPIRIES_MAX);
         let expiries: Vec<LeaseExpire> =
-            due.map(|(id, renewals)| LeaseExpire { id, term: self.term, renewals }).collect();
+            due.map(|(id, renewals)| LeaseExpire { id, term: self.term, renewals, unix_s: 0 }).collect();
         self.expiring.extend(expiries.iter().map(|expiry| expiry.id));
         self.expiring_index = index;
         expiries

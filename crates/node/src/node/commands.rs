@@ -96,7 +96,7 @@ impl Node {
     /// Appends an entry with the leader's own commands at once, ahead of the waiting commands. Returns `false` if this
     /// member does not lead or is transferring leadership.
     pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
-        let command = |operation| Command { id: 0, operation: Some(operation), caller: None, allowance: None };
+        let command = |operation| Command { id: 0, operation: Some(operation), ..Command::default() };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
         self.consensus.propose(batch.encode_to_vec().into())
     }

@@ -11,8 +11,8 @@ use crate::leases::{Asker, ITEMS_PER_MESSAGE_MAX, LeaseCallers, LeaseClocks, Lea
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
-    DeadlinesReply, DeadlinesRequest, LeaseRecord, LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests, LeaseUpdate,
-    LeaseUpdateAck,
+    DeadlinesReply, DeadlinesRequest, LeaseExpire, LeaseRecord, LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests,
+    LeaseUpdate, LeaseUpdateAck,
 };
 use quorate_store::meta::feature_level::FeatureLevel;
 
@@ -204,7 +204,10 @@ impl Node {
         let Leases { leader: Some(leader), clocks, .. } = &mut self.leases else { return };
         let expiries = leader.take_expiries(now_ms, self.consensus.last_index() + 1, clocks);
         if !expiries.is_empty() {
-            self.propose_own(expiries.into_iter().map(Operation::LeaseExpire));
+            let unix_s = self.v2_clock.unix_s(now_ms);
+            self.propose_own(
+                expiries.into_iter().map(|expiry| Operation::LeaseExpire(LeaseExpire { unix_s, ..expiry })),
+            );
         }
     }
 

@@ -50,6 +50,11 @@ impl V2Clock {
         Self { applied, ..Self::default() }
     }
 
+    /// Returns the time of day in seconds since 1970, or 0 before its first reading.
+    pub(super) fn unix_s(&self, now_ms: u64) -> i64 {
+        self.time_of_day.map_or(0, |reading| reading.at(now_ms) / (1_000 * NS_PER_MS))
+    }
+
     /// Drops the leader's state after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.own = None;

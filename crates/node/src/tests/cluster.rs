@@ -23,29 +23,23 @@ use std::collections::{BTreeMap, VecDeque};
 pub(super) fn put(id: u64, value_bytes: usize) -> Command {
     let request =
         PutRequest { key: format!("key{id}").into(), value: vec![b'v'; value_bytes].into(), ..Default::default() };
-    Command { id, operation: Some(Operation::Put(request)), caller: None, allowance: None }
+    Command { id, operation: Some(Operation::Put(request)), ..Command::default() }
 }
 
 pub(super) fn grant(id: u64, lease: i64, ttl_s: i64) -> Command {
     Command {
         id,
         operation: Some(Operation::LeaseGrant(LeaseGrantRequest { id: lease, ttl: ttl_s })),
-        caller: None,
-        allowance: None,
+        ..Command::default()
     }
 }
 
 pub(super) fn renew(id: u64, lease: i64) -> Command {
-    Command { id, operation: Some(Operation::LeaseRenew(LeaseRenew { id: lease })), caller: None, allowance: None }
+    Command { id, operation: Some(Operation::LeaseRenew(LeaseRenew { id: lease })), ..Command::default() }
 }
 
 pub(super) fn revoke(id: u64, lease: i64) -> Command {
-    Command {
-        id,
-        operation: Some(Operation::LeaseRevoke(LeaseRevokeRequest { id: lease })),
-        caller: None,
-        allowance: None,
-    }
+    Command { id, operation: Some(Operation::LeaseRevoke(LeaseRevokeRequest { id: lease })), ..Command::default() }
 }
 
 pub(super) fn member(id: u64, is_learner: bool) -> Member {
@@ -61,7 +55,7 @@ pub(super) fn change(id: u64, action: Action, member: Member, auto_promote: bool
         auto_promote,
         ..MemberChange::default()
     };
-    Command { id, operation: Some(Operation::MemberChange(change)), caller: None, allowance: None }
+    Command { id, operation: Some(Operation::MemberChange(change)), ..Command::default() }
 }
 
 /// Makes a membership change replace `voter`.

@@ -30,8 +30,7 @@ fn life_ms(follower_off_ns: i64, step_ns: i64, event: fn(&mut Cluster)) -> u64 {
 
     let (begun_ms, time_ns) = (cluster.now_ms, BEGUN + follower_off_ns);
     let change = V2Change { time_ns, expiration_ns: time_ns + 20 * SECOND, ..V2Change::default() };
-    let command =
-        Command { id: 1, operation: Some(Operation::V2Change(Box::new(change))), caller: None, allowance: None };
+    let command = Command { id: 1, operation: Some(Operation::V2Change(Box::new(change))), ..Command::default() };
     cluster.input(2, Input::Propose(vec![command]));
     cluster.settle();
     (0..10).for_each(|_| pass(&mut cluster, 0));

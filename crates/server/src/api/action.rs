@@ -12,7 +12,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use quorate_proto::method::Method;
-use quorate_proto::quoratepb::BackupRequest;
+use quorate_proto::quoratepb::{self as own, BackupRequest};
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use quorate_store::auth::Act;
@@ -65,6 +65,7 @@ macro_rules! by_method {
 by_method!(Applied: pb::MemberListRequest, pb::MemberRemoveRequest, pb::MemberUpdateRequest, pb::MemberPromoteRequest);
 by_method!(Applied: pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest);
 by_method!(Applied: pb::MoveLeaderRequest, pb::DowngradeRequest, BackupRequest, pb::AuthenticateRequest);
+by_method!(Applied: own::ActivityRequest, own::KillRequest, own::UsageRequest, own::LimitRequest);
 by_method!(Linearizable: pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest);
 by_method!(Provisional: pb::CompactionRequest, pb::AuthEnableRequest, pb::AuthDisableRequest);
 by_method!(Provisional: pb::AuthUserDeleteRequest, pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest);
@@ -97,6 +98,25 @@ fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
         return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
     }
     Ok(())
+}
+
+impl Action for own::HistoryRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        inspection(&self.key, b"", self.serializable)
+    }
+}
+
+impl Action for own::BrowseRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        inspection(&self.key, &self.range_end, self.serializable)
+    }
+}
+
+fn inspection<'a>(key: &'a [u8], range_end: &'a [u8], serializable: bool) -> Needs<'a> {
+    if key.is_empty() {
+        return Err(KEY_NOT_PROVIDED);
+    }
+    Ok((Act::Inspect { key, range_end }, if serializable { Freshness::Applied } else { Freshness::Linearizable }))
 }
 
 impl Action for PutRequest {

@@ -1,7 +1,9 @@
 //! Takes a request message to its handler: decodes it, validates it, authorizes it, and calls the handler.
 
 use super::action::{Action, Arrival};
-use super::{auth, backup, cluster, downgrade, election, health, kv, lease, lock, maintenance, snapshot};
+use super::{
+    auth, backup, cluster, downgrade, election, health, inspect, kv, lease, lock, maintenance, operator, snapshot,
+};
 use crate::request::{Authorized, Freshness, Origin, Reply, Request};
 use bytes::Bytes;
 use quorate_net::grpc::failure::STOPPED;
@@ -27,10 +29,14 @@ pub(super) async fn decode_and_authorize<M: Action>(
     let message: M = decode_checked(bytes).map_err(|status| malformed(method, status))?;
 
     let (act, freshness) = message.needs(&arrival).map_err(|status| failed(method, status))?;
+    request.note_act(act);
     let call = match request.authorize_at_once(act, freshness) {
         Some(call) => call,
         None => request.authorize(act, freshness).await.map_err(|status| failed(method, status))?,
     };
+    if let Some(admission) = call.admit(act) {
+        admission.await?;
+    }
     Ok((call, message))
 }
 
@@ -89,6 +95,12 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::Snapshot => handle!(snapshot::snapshot),
         Method::Downgrade => handle!(downgrade::downgrade),
         Method::Backup => handle!(backup::backup),
+        Method::Activity => handle!(|call, message| Ok::<_, Status>(operator::activity(call, message))),
+        Method::Kill => handle!(|call, message| operator::kill(call, &message)),
+        Method::Limit => handle!(operator::limit),
+        Method::Usage => handle!(inspect::usage),
+        Method::History => handle!(inspect::history),
+        Method::Browse => handle!(inspect::browse),
 
         Method::AuthEnable => handle!(auth::enable),
         Method::AuthDisable => handle!(change Operation::AuthDisable),

@@ -99,6 +99,7 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
         Err(error) => Err(error),
     };
 
+    reply.iter().for_each(|reply| call.request().note_range(reply));
     log_if_slow_range(call.gate(), request, &reply, started.elapsed());
     reply
 }
@@ -123,6 +124,7 @@ pub(super) async fn delete_range(call: &Authorized, request: DeleteRangeRequest)
     let applied = call.propose(Operation::DeleteRange(request)).await?;
     match applied.body {
         ReplyBody::DeleteRange(answered) => {
+            call.request().note_keys_touched(answered.deleted.unsigned_abs());
             answer_fields(&call.header(applied.revision), answered.into_fields(), call.connection()).await
         }
         body => Err(unexpected(&body)),
@@ -141,6 +143,7 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
         }
     };
 
+    call.request().note_txn(&answered);
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 

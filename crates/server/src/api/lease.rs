@@ -66,6 +66,7 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
                 let header = Some(call.header(applied.revision));
                 return match applied.body {
                     ReplyBody::Lease { id, ttl_s } => {
+                        call.request().note_grant(id);
                         Ok(LeaseGrantResponse { header, id, ttl: ttl_s, error: String::new() })
                     }
                     body => Err(unexpected(&body)),
@@ -179,6 +180,9 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
 async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result<Bytes, Status> {
     let LeaseKeepAliveRequest { id } = decode_streamed(Method::LeaseKeepAlive, bytes)?;
     let call = request.authorize(Act::LeaseRenew(id), Freshness::Provisional).await?;
+    if let Some(admission) = call.admit(Act::LeaseRenew(id)) {
+        admission.await?;
+    }
     let handle = call.member();
 
     // A missing lease does not fail the stream. Its response has a TTL of 0.
@@ -189,6 +193,7 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     };
     if ttl_s.is_some() {
         call.gate().metrics.counts.leases_renewed.increment();
+        call.gate().activity.note_lease(call.connection(), id);
     }
 
     let header = Some(call.header(handle.reader().revision()));

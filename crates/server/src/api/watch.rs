@@ -8,11 +8,11 @@
 
 use crate::api::dispatch::decode_streamed;
 use crate::api::watch_response::{Fields, put_response};
-use crate::request::{Authorized, Ending, Reply, Request, every};
+use crate::request::{Admission, Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;
-use futures::Stream;
 use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
+use futures::{FutureExt, Stream};
 use http_body::Body;
 use quorate_net::grpc::body::Chunk;
 use quorate_net::grpc::request::MessageReader;
@@ -23,6 +23,7 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use quorate_proto::method::Method;
+use quorate_proto::quoratepb::Counts;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
@@ -86,8 +87,8 @@ struct WatchCall<B> {
     progress: Option<Interval>,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
-    /// A create request that waits until this member has applied the login that issued the client's token.
-    catching_up: Option<DeferredRequest>,
+    /// A create request that has to wait. Later requests wait behind it.
+    deferred: Option<DeferredRequest>,
     /// Deliveries that did not fit into the previous chunk. A single revision can cause deliveries to many watchers.
     unsent: VecDeque<Delivery>,
     /// Large revisions that are sent one fragment at a time, before the deliveries in `unsent`.
@@ -101,12 +102,23 @@ struct WatchCall<B> {
     ending: Ending,
 }
 
-/// A create request that cannot be authorized until this member has caught up with the log.
+/// A create request that waits for a step.
 struct DeferredRequest {
-    /// Completes when the read barrier has passed or failed.
-    caught_up: BoxFuture<'static, ()>,
+    wait: Admission,
+    /// The progress that the request has made when `wait` completes.
+    progress: Progress,
     /// The request as the client sent it.
     bytes: Bytes,
+}
+
+/// The waits that a create request has behind it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    New,
+    /// This member has applied the login that issued the client's token, or could not catch up.
+    CaughtUp,
+    /// The limits have let the request pass.
+    Admitted,
 }
 
 /// The user and the key range of a watcher, which are kept to authorize it again.
@@ -133,7 +145,7 @@ where
         fragmented: BTreeSet::new(),
         progress: None,
         authorized: BTreeMap::new(),
-        catching_up: None,
+        deferred: None,
         unsent: VecDeque::new(),
         large: VecDeque::new(),
         read_ahead: Vec::new(),
@@ -177,6 +189,12 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             turns::made(chunk.bytes.len() as u64);
         }
         Poll::Ready(Some(Ok(Chunk { bytes: Bytes::from(chunk.bytes), messages: chunk.messages })))
+    }
+}
+
+impl<B> Drop for WatchCall<B> {
+    fn drop(&mut self) {
+        self.request.count_watchers(-(self.sizes.len() as i64));
     }
 }
 
@@ -283,13 +301,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Handles the client's requests until none is ready, the chunk is full, or [`REQUESTS_PER_CHUNK`] is reached.
     fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_CHUNK {
-            if let Some(DeferredRequest { caught_up, bytes }) = &mut self.catching_up {
-                if caught_up.as_mut().poll(cx).is_pending() {
-                    return Ok(());
-                }
-                let bytes = bytes.clone();
-                self.take_request(bytes, chunk)?;
-                self.catching_up = None;
+            while let Some(DeferredRequest { wait, progress, bytes }) = &mut self.deferred {
+                let Poll::Ready(waited) = wait.as_mut().poll(cx) else { return Ok(()) };
+                let (progress, bytes) = (*progress, bytes.clone());
+                self.deferred = None;
+                waited?;
+                self.take_request(bytes, progress, chunk)?;
             }
             if self.half_closed {
                 return Ok(());
@@ -308,7 +325,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
                 Poll::Ready(Some(Ok(bytes))) => {
                     self.request.count_received(Method::Watch, &bytes);
-                    self.take_request(bytes, chunk)?;
+                    self.take_request(bytes, Progress::New, chunk)?;
                 }
             }
         }
@@ -319,7 +336,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Handles one create, cancel or progress request.
-    fn take_request(&mut self, bytes: Bytes, chunk: &mut Gathered) -> Result<(), Status> {
+    fn take_request(&mut self, bytes: Bytes, progress: Progress, chunk: &mut Gathered) -> Result<(), Status> {
         let started = Instant::now();
         turns::made((REQUEST_WORK + bytes.len()) as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
@@ -327,11 +344,11 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         match request.request_union {
             // As in etcd, a negative start revision is refused before the request is authorized.
             Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
-                self.refuse(&refusal_text(WatchRefused::Compacted), chunk);
+                self.refuse(&create, &refusal_text(WatchRefused::Compacted), chunk);
             }
-            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes) {
+            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes, progress) {
                 Some(Ok(call)) => self.create(call, &create, chunk),
-                Some(Err(status)) => self.refuse(&status.go_text(), chunk),
+                Some(Err(status)) => self.refuse(&create, &status.go_text(), chunk),
                 None => return Ok(()),
             },
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, "", chunk),
@@ -346,22 +363,34 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Authorizes a create request. Returns `None` if this member has not applied the login of the client's token yet.
-    /// The request is then kept in `catching_up`, and handled again after a read barrier.
-    fn authorize(&mut self, create: &WatchCreateRequest, bytes: Bytes) -> Option<Result<Authorized, Status>> {
+    /// Authorizes and admits a create request. Returns `None` if the request has to wait for a read barrier or a limit. It is then kept
+    /// in `deferred`, and authorized again afterwards.
+    fn authorize(
+        &mut self,
+        create: &WatchCreateRequest,
+        bytes: Bytes,
+        progress: Progress,
+    ) -> Option<Result<Authorized, Status>> {
         let act = Act::Watch { key: &create.key, range_end: &create.range_end };
-        if self.catching_up.is_some() {
-            return Some(self.request.authorize_applied(act));
-        }
+        let outcome = match progress {
+            Progress::New => self.request.authorize_unless_behind(act),
+            Progress::CaughtUp | Progress::Admitted => Some(self.request.authorize_applied(act)),
+        };
 
-        let outcome = self.request.authorize_unless_behind(act);
-        if outcome.is_none() {
-            let request = self.request.clone();
-            // If the read barrier fails, the token is checked against the state that this member has applied.
-            let caught_up = Box::pin(async move { drop(request.catch_up().await) });
-            self.catching_up = Some(DeferredRequest { caught_up, bytes });
-        }
-        outcome
+        let (wait, progress) = match &outcome {
+            None => {
+                // If the read barrier fails, the token is checked against the state that this member has applied.
+                let request = self.request.clone();
+                (async move { request.catch_up().await.or(Ok(())) }.boxed(), Progress::CaughtUp)
+            }
+            Some(Ok(call)) if progress != Progress::Admitted => match call.admit(act) {
+                Some(wait) => (wait, Progress::Admitted),
+                None => return outcome,
+            },
+            Some(_) => return outcome,
+        };
+        self.deferred = Some(DeferredRequest { wait, progress, bytes });
+        None
     }
 
     /// Creates a watcher in the hub, and puts the confirmation or the refusal into the chunk.
@@ -369,7 +398,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         // The keys count twice, because the hub may keep its own copy.
         let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
         if !self.held.grow_by(bytes) {
-            return self.refuse(&refusal_text(WatchRefused::TooMany), chunk);
+            return self.refuse(request, &refusal_text(WatchRefused::TooMany), chunk);
         }
 
         // Copy the keys. A slice would keep the whole request message in memory, which may be far larger.
@@ -390,12 +419,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             Ok(created) => created,
             Err(refused) => {
                 self.held.shrink_by(bytes);
-                return self.refuse(&refusal_text(refused), chunk);
+                return self.refuse(request, &refusal_text(refused), chunk);
             }
         };
 
         chunk.put(&Fields { created: true, ..Fields::new(&call.header(revision), watch_id) }, &[]);
         self.sizes.insert(watch_id, bytes);
+        self.request.count_watchers(1);
+        self.request.note_watch(request, None);
         if request.fragment {
             self.fragmented.insert(watch_id);
         }
@@ -408,7 +439,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Refuses a create request as etcd does, with a response that is both `created` and `canceled`.
-    fn refuse(&self, reason: &str, chunk: &mut Gathered) {
+    fn refuse(&self, create: &WatchCreateRequest, reason: &str, chunk: &mut Gathered) {
+        self.request.note_watch(create, Some(reason));
         let header = self.request.gate().newest_header();
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
@@ -454,7 +486,10 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
     /// Releases the state and the memory permit of a watcher that has ended.
     fn forget(&mut self, watch_id: i64) {
-        self.held.shrink_by(self.sizes.remove(&watch_id).unwrap_or(0));
+        if let Some(bytes) = self.sizes.remove(&watch_id) {
+            self.held.shrink_by(bytes);
+            self.request.count_watchers(-1);
+        }
         self.authorized.remove(&watch_id);
         self.fragmented.remove(&watch_id);
     }
@@ -506,6 +541,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             counts.watch_progress_seconds.observe(seconds);
         } else {
             counts.events_sent.add(events_sent);
+            self.request.count(&Counts { work: events_sent, ..Counts::default() });
             counts.watch_send_seconds.observe(seconds);
             counts.watch_send_event_seconds.observe(seconds / events_sent as f64);
         }

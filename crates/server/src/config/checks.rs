@@ -1,11 +1,12 @@
 //! From given values to a consistent [`Config`]: defaults, derived values, and every rule between settings.
 
 use super::discovery::{self, Finding};
-use super::dns;
 use super::given::{Lookup, Note, Values};
 use super::integrity::{self, IntegritySettings};
 use super::operability::{self, Operability};
 use super::security::{self, Listening};
+use super::{audit, dns};
+use crate::audit::AuditSettings;
 use crate::auth::options::{self, TokenOptions};
 use crate::backup::BackupSettings;
 use crate::dns::DnsSettings;
@@ -75,6 +76,8 @@ pub struct Config {
     pub integrity: IntegritySettings,
     /// The DNS server, if it is on.
     pub dns: Option<DnsSettings>,
+    /// The audit log, if there is one.
+    pub audit: Option<AuditSettings>,
     /// The continuous backup.
     pub backup: BackupSettings,
     /// `--watch-progress-notify-interval`.
@@ -238,6 +241,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         quota_bytes,
         integrity: integrity::resolve(&given, &operability.features),
         dns: dns::resolve(&given)?,
+        audit: audit::resolve(&given)?,
         backup: BackupSettings {
             to: given.text("quorate-backup-to").to_owned(),
             key_file: given.optional("quorate-backup-key-file"),

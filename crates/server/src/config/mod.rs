@@ -3,6 +3,7 @@
 //! Owns every flag's name, kind, default and help (one table) and every message about a bad one. Does not open, listen
 //! or create anything. The invariant: a `Config` that exists is consistent, so nothing below checks it again.
 
+mod audit;
 mod checks;
 mod discovery;
 mod dns;

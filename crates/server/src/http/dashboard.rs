@@ -2,7 +2,7 @@
 //!
 //! Owns the page and the headers that restrict it in browsers. Invariant: the page is the same for all users and holds no
 //! data of the cluster. It reads through the JSON gateway and `/metrics` with the rights of the user that logs in. It
-//! changes single keys only, in transactions that compare the key's revision.
+//! changes single keys only, in transactions that compare the key's revision. It also sets limits and closes connections.
 
 use super::method_not_allowed;
 use super::path::redirect;
@@ -41,6 +41,7 @@ const PAGE: &str = concat!(
     include_str!("dashboard/script/common.js"),
     include_str!("dashboard/script/bytes.js"),
     include_str!("dashboard/script/formats.js"),
+    include_str!("dashboard/script/values.js"),
     include_str!("dashboard/script/dom.js"),
     include_str!("dashboard/script/place.js"),
     include_str!("dashboard/script/metrics.js"),
@@ -49,9 +50,12 @@ const PAGE: &str = concat!(
     include_str!("dashboard/script/members.js"),
     include_str!("dashboard/script/member_rows.js"),
     include_str!("dashboard/script/charts.js"),
+    include_str!("dashboard/script/rights.js"),
+    include_str!("dashboard/script/events.js"),
     include_str!("dashboard/script/leases.js"),
     include_str!("dashboard/script/keys.js"),
     include_str!("dashboard/script/key_list.js"),
+    include_str!("dashboard/script/key_history.js"),
     include_str!("dashboard/script/key_panel.js"),
     include_str!("dashboard/script/key_editor.js"),
     include_str!("dashboard/script/watch.js"),
@@ -61,6 +65,9 @@ const PAGE: &str = concat!(
     include_str!("dashboard/script/lease_times.js"),
     include_str!("dashboard/script/service_rows.js"),
     include_str!("dashboard/script/service_page.js"),
+    include_str!("dashboard/script/remedies.js"),
+    include_str!("dashboard/script/client_rows.js"),
+    include_str!("dashboard/script/client_page.js"),
     include_str!("dashboard/script/cluster.js"),
     include_str!("dashboard/script/router.js"),
     include_str!("dashboard/script/login.js"),
@@ -148,17 +155,25 @@ mod tests {
         assert_eq!((PAGE.matches("<script>").count(), PAGE.matches("<style>").count()), (1, 1));
     }
 
-    /// Every path that the page asks for. All calls but the transaction only read.
+    /// Every path that the page asks for. Only the transaction changes keys.
     #[test]
     fn the_page_changes_keys_in_transactions_only() {
         let calls = [
             "/v3/auth/authenticate",
+            "/v3/auth/role/get",
+            "/v3/auth/user/get",
             "/v3/cluster/member/list",
             "/v3/kv/range",
             "/v3/kv/txn",
             "/v3/lease/leases",
             "/v3/lease/timetolive",
             "/v3/maintenance/status",
+            "/v3/quorate/activity",
+            "/v3/quorate/browse",
+            "/v3/quorate/history",
+            "/v3/quorate/kill",
+            "/v3/quorate/limit",
+            "/v3/quorate/usage",
             "/v3/watch",
         ];
         let asked = PAGE.match_indices("\"/v3/").map(|(at, _)| PAGE[at + 1..].split('"').next().expect("its end"));

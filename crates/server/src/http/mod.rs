@@ -8,6 +8,7 @@ mod path;
 pub(crate) mod profiles;
 pub(crate) mod watching;
 
+use crate::activity::Client;
 use crate::gateway::{self, socket};
 use crate::request::{ClientProtocol, Origin};
 use crate::state::ServerState;
@@ -22,6 +23,7 @@ use quorate_net::grpc::body::{Answering, ReplyBody};
 use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
 use quorate_net::routes::{self, asked_path};
 use quorate_net::turns;
+use quorate_proto::quoratepb::Counts;
 use std::future::ready;
 use std::io::Read;
 use std::sync::Arc;
@@ -107,11 +109,17 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
 
     // The metrics take a millisecond, and anybody may ask for them.
     turns::next(origin.connection.number()).await;
+    let connection = origin.connection.clone();
     let response = match dashboard::history(server, origin, &request, &path) {
         Some(history) => history.await,
         None => page(server, request.method(), request.headers(), &path, query).await,
     };
-    turns::made(PAGE_FACTOR * response.body().size_hint().lower());
+
+    let bytes_out = response.body().size_hint().lower();
+    turns::made(PAGE_FACTOR * bytes_out);
+    if let Some(client) = Client::of(&connection) {
+        server.gate.activity.count(client, None, &Counts { calls: 1, bytes_in: 0, bytes_out, work: 1 });
+    }
     response
 }
 

@@ -4,7 +4,7 @@
 //! this step only reads one atomic value.
 
 use super::Request;
-use super::authorized::{Authorized, Principal};
+use super::authorized::{Authorized, Principal, V2_USER_PREFIX};
 use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerprint};
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
@@ -110,8 +110,27 @@ impl Request {
         }
 
         let who = self.identify().map_err(Refusal::Token)?;
+        self.note_principal(&who);
         reader.authorize(who.caller(reader).as_ref(), act).map_err(Refusal::Rights)?;
         Ok(Authorized::new(self, who, mark))
+    }
+
+    /// Identifies the user of a call that has failed before its authorization, so that operators see whose call it was.
+    pub(super) fn identify_late(&self) {
+        if self.gate.handle.reader().auth_enabled()
+            && self.user().is_none()
+            && let Ok(who) = self.identify()
+        {
+            self.note_principal(&who);
+        }
+    }
+
+    pub(super) fn note_principal(&self, who: &Principal) {
+        match who {
+            Principal::User(identity) => self.note_user(&identity.name),
+            Principal::V2User(name) => self.note_user(&format!("{V2_USER_PREFIX}{name}").into()),
+            Principal::Unidentified | Principal::Anonymous => {}
+        }
     }
 
     /// Identifies the user by the request's token or, without a token, by the client's certificate.

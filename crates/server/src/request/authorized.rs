@@ -8,7 +8,7 @@ use quorate_member::peer::Transport;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::Opened;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_proto::quoratepb::Caller;
+use quorate_proto::quoratepb::{Caller, LimitStatus};
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::reader::StoreReader;
@@ -84,6 +84,11 @@ impl Authorized {
 
     pub(crate) fn authenticator(&self) -> &Authenticator {
         &self.request.gate.authenticator
+    }
+
+    /// Returns the limits that are in force, each with its hits at this member.
+    pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
+        self.gate().limit_statuses()
     }
 
     /// Returns a response header with the given revision.

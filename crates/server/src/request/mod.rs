@@ -1,7 +1,7 @@
 //! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`ClientProtocol`]).
 //!
 //! ```text
-//! door -> Origin -> Request -> identify, authorize -> Authorized -> admit (cost, quota) -> handler -> Record
+//! door -> Origin -> Request -> identify, authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
 //! ```
 //!
 //! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
@@ -10,17 +10,24 @@
 //!
 //! The gRPC proxy has no member, but it also uses [`Origin`], which counts the memory of a client's messages.
 
+mod account;
+mod admit;
+mod audited;
 mod authorize;
 mod authorized;
 mod ending;
 mod fair_queue;
+mod keys;
 mod origin;
 mod record;
 mod slow;
 mod space;
+mod throttle;
 mod v2;
+mod v2_record;
 mod write;
 
+pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
 pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
@@ -29,6 +36,8 @@ pub(crate) use record::{Record, Reply};
 pub(crate) use slow::log_if_slow_range;
 pub(crate) use v2::V2Request;
 
+use crate::activity::Activity;
+use crate::audit::AuditLog;
 use crate::auth::{Authenticator, Credentials};
 use crate::backup::Backup;
 use fair_queue::FairQueue;
@@ -78,6 +87,14 @@ pub(crate) struct Settings {
     pub(crate) stopping: Stopping,
 }
 
+/// The parts that see how calls end.
+pub(crate) struct Observers {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) tracer: Option<Arc<Tracer>>,
+    pub(crate) activity: Arc<Activity>,
+    pub(crate) audit: Option<Arc<AuditLog>>,
+}
+
 /// Guards the access to the member, and holds the limits that all requests share.
 pub(crate) struct Gate {
     handle: MemberHandle,
@@ -85,6 +102,8 @@ pub(crate) struct Gate {
     backup: Arc<Backup>,
     authenticator: Authenticator,
     tracer: Option<Arc<Tracer>>,
+    audit: Option<Arc<AuditLog>>,
+    throttles: throttle::Throttles,
     space: space::Space,
     /// Fair queue for writes whose cost depends on the data, weighted by their work.
     costly_writes: Arc<FairQueue>,
@@ -92,6 +111,7 @@ pub(crate) struct Gate {
     long_reads: Arc<FairQueue>,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) activity: Arc<Activity>,
     /// One permit for each KiB of memory of the snapshots that are being sent.
     pub(crate) snapshots: Arc<Semaphore>,
     /// One permit for each lease renewal that starts while its stream has another renewal in flight.
@@ -106,10 +126,10 @@ impl Gate {
         peers: Transport,
         backup: Arc<Backup>,
         authenticator: Authenticator,
-        metrics: Arc<Metrics>,
-        tracer: Option<Arc<Tracer>>,
+        observers: Observers,
         settings: Settings,
     ) -> Self {
+        let Observers { metrics, tracer, activity, audit } = observers;
         let cluster_id = format!("{:x}", handle.identity().cluster_id);
         Self {
             handle,
@@ -117,6 +137,9 @@ impl Gate {
             backup,
             authenticator,
             tracer,
+            audit,
+            activity,
+            throttles: throttle::Throttles::default(),
             space: space::Space::default(),
             costly_writes: FairQueue::new(WRITES_WORK_MAX),
             long_reads: FairQueue::new(settings.client_threads as u64),
@@ -184,6 +207,7 @@ pub(crate) struct Request {
     reads_only: AtomicBool,
     /// The memory permit for the decoded message and its copies.
     decoded: Mutex<Option<MemoryPermit>>,
+    notes: account::Notes,
 }
 
 impl Request {
@@ -205,6 +229,7 @@ impl Request {
             command: AtomicU64::new(0),
             reads_only: AtomicBool::new(false),
             decoded: Mutex::new(None),
+            notes: account::Notes::default(),
         })
     }
 

@@ -1,17 +1,20 @@
-//! Records the end of every call: updates the metrics, ends the span, and logs the call if it was slow.
+//! Records the end of every call: updates the metrics and the rankings, ends the span, audits the call, and logs it if it was slow.
 //!
 //! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
 
 use super::Request;
+use super::account::Ended;
 use super::slow::{self, Outcome};
+use crate::audit::Outcome as Audited;
 use bytes::Bytes;
 use futures::Stream;
 use http::HeaderMap;
 use http::header::HeaderValue;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::failure::DEADLINE_EXCEEDED;
+use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, STOPPED};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::{Kind, Method};
+use quorate_proto::quoratepb::Counts;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{OpenSpan, Stages, TRACEPARENT};
 use std::borrow::Cow;
@@ -19,7 +22,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep_until};
 
 /// The status that is recorded for a call that the client abandoned.
@@ -46,9 +49,11 @@ pub(crate) struct Record {
     pub(super) started: Instant,
     has_ended: bool,
     span: Option<Box<OpenSpan>>,
-    /// The request message, which is kept to log a slow call. A call whose message never arrived is not logged, because
-    /// the client caused the delay.
+    /// The request message, which is kept to log and audit the call. A call whose message never arrived is not logged as slow,
+    /// because the client caused the delay.
     message: Option<Bytes>,
+    /// The bytes of a streamed reply that were sent so far.
+    streamed: u64,
 }
 
 impl Record {
@@ -56,7 +61,7 @@ impl Record {
         request.gate.metrics.method(method).started.increment();
         let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
         let span = request.gate.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
-        Self { request, method, started: Instant::now(), has_ended: false, span, message: None }
+        Self { request, method, started: Instant::now(), has_ended: false, span, message: None, streamed: 0 }
     }
 
     pub(crate) fn request(&self) -> &Arc<Request> {
@@ -72,10 +77,10 @@ impl Record {
         self.span.as_ref().map(|span| span.stages())
     }
 
-    /// Counts the call's only request message, and keeps it if the call may be logged as slow.
+    /// Counts the call's only request message, and keeps it.
     pub(crate) fn received(&mut self, message: &Bytes) {
-        self.request.count_received(self.method, message);
-        self.message = slow::is_logged(self.method).then(|| message.clone());
+        self.request.measure_received(self.method, message);
+        self.message = Some(message.clone());
     }
 
     /// Records the outcome and returns it. A stream is wrapped, so that its messages are counted as they are sent and
@@ -89,7 +94,7 @@ impl Record {
             }
             Ok(Reply::Stream(stream)) => {
                 let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline.into())));
-                Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self, bytes: 0 })))
+                Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self })))
             }
             Err(status) => {
                 self.end(Outcome::Refused(&status));
@@ -108,15 +113,37 @@ impl Record {
         debug_assert!(!self.has_ended, "a call ends once");
         self.has_ended = true;
         let took = self.started.elapsed();
-        if let Some(message) = self.message.take() {
-            slow::log_if_slow(self, &message, answer, took);
+        let message = self.message.take();
+        if let Some(message) = message.as_ref().filter(|_| slow::is_logged(self.method)) {
+            slow::log_if_slow(self, message, answer, took);
         }
+        self.account(message.as_ref(), answer, took);
 
         let code = if let Outcome::Refused(status) = answer { status.code } else { Code::Ok };
         count(&self.request.gate.metrics, self.method, self.request.reads_only.load(Relaxed), code, took.as_secs_f64());
         if let Some(span) = self.span.take() {
             span.end(code);
         }
+    }
+
+    fn account(&self, message: Option<&Bytes>, answer: Outcome<'_>, took: Duration) {
+        let (outcome, bytes_out) = match answer {
+            Outcome::Message(bytes) => (Audited::Done, bytes.len() as u64),
+            Outcome::Pieces(_) => (Audited::Done, self.streamed),
+            Outcome::Refused(status) => (self.request.failure(status), self.streamed),
+        };
+
+        let is_timed = message.is_some() && (slow::is_logged(self.method) || self.method == Method::RangeStream);
+        self.request.account(&Ended {
+            method: self.method.name(),
+            outcome,
+            started: self.started,
+            took: is_timed.then_some(took),
+            bytes_in: message.map_or(0, |message| message.len() as u64),
+            bytes_out,
+            bytes_counted: self.streamed,
+        });
+        self.request.audit_call(self.method, message, outcome);
     }
 }
 
@@ -155,8 +182,24 @@ impl Drop for Record {
 }
 
 impl Request {
-    /// Counts a message from the client in the metrics.
+    /// Returns what an error means for the audit log. It also identifies a user whose call failed before that step.
+    #[cold]
+    fn failure<'a>(&self, status: &'a Status) -> Audited<'a> {
+        self.identify_late();
+
+        let is_cut_off = matches!(status.code, Code::Canceled | Code::DeadlineExceeded) || *status == STOPPED;
+        let was_proposed = status.code == Code::Unavailable && self.command.load(Relaxed) != 0;
+        if is_cut_off || was_proposed { Audited::Unknown(&status.message) } else { Audited::Refused(&status.message) }
+    }
+
+    /// Counts a message of a client's stream. Each renewal counts as a call.
     pub(crate) fn count_received(&self, method: Method, message: &[u8]) {
+        self.measure_received(method, message);
+        let calls = u64::from(method == Method::LeaseKeepAlive);
+        self.count(&Counts { calls, bytes_in: message.len() as u64, bytes_out: 0, work: calls });
+    }
+
+    fn measure_received(&self, method: Method, message: &[u8]) {
         self.gate.metrics.method(method).messages_received.increment();
         self.gate.metrics.counts.client_received_bytes.add(message.len() as u64);
     }
@@ -167,15 +210,13 @@ struct Recorded {
     stream: ChunkStream,
     deadline: Option<Pin<Box<Sleep>>>,
     record: Record,
-    /// The bytes sent so far.
-    bytes: u64,
 }
 
 impl Stream for Recorded {
     type Item = Result<Chunk, Status>;
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { stream, deadline, record, bytes } = self.get_mut();
+        let Self { stream, deadline, record } = self.get_mut();
         if record.has_ended {
             return Poll::Ready(None);
         }
@@ -186,10 +227,11 @@ impl Stream for Recorded {
         match &item {
             Some(Ok(chunk)) => {
                 record.sent(chunk.messages, chunk.bytes.len());
-                *bytes += chunk.bytes.len() as u64;
+                record.streamed += chunk.bytes.len() as u64;
+                record.request.count(&Counts { bytes_out: chunk.bytes.len() as u64, ..Counts::default() });
             }
             Some(Err(status)) => record.end(Outcome::Refused(status)),
-            None => record.end(Outcome::Pieces(*bytes)),
+            None => record.end(Outcome::Pieces(record.streamed)),
         }
         Poll::Ready(item)
     }

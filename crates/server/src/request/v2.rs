@@ -4,6 +4,7 @@
 //! role root have access. A user or role that cannot be looked up grants no permission.
 
 use super::authorized::{Principal, V2_USER_PREFIX};
+use super::v2_record::V2Record;
 use super::{Authorized, Gate, Origin, Request};
 use crate::auth::{Identity, Standing};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
@@ -21,6 +22,7 @@ pub(crate) struct V2Request {
     request: Arc<Request>,
     authorization: AuthHeader,
     writes: bool,
+    record: Box<V2Record>,
 }
 
 /// The parsed `Authorization` header.
@@ -55,7 +57,12 @@ impl V2Request {
             },
         };
         let writes = !matches!(head.method, Method::GET | Method::HEAD);
-        Self { request: Request::new(gate, origin, &head.headers, false), authorization, writes }
+        let request = Request::new(gate, origin, &head.headers, false);
+        Self { record: Box::new(V2Record::new(request.clone(), head)), request, authorization, writes }
+    }
+
+    pub(crate) fn record(&self) -> &V2Record {
+        &self.record
     }
 
     pub(crate) fn request(&self) -> &Request {
@@ -131,6 +138,7 @@ impl V2Request {
     }
 
     fn as_caller(&self, who: Principal) -> Authorized {
+        self.request.note_principal(&who);
         Authorized::new(&self.request, who, self.request.gate.handle.reader().auth_mark())
     }
 
@@ -148,7 +156,14 @@ impl V2Request {
 
     async fn verify(&self, login: &str, hash: Option<&[u8]>, password: &str) -> bool {
         let passwords = &self.request.gate.authenticator.passwords;
-        passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true)
+        let is_right =
+            passwords.verify(self.request.connection().number(), login, hash, password.to_owned()).await == Ok(true);
+        if is_right {
+            self.request.note_user(&login.into());
+        } else {
+            self.record.note_failed_login(login);
+        }
+        is_right
     }
 
     /// Returns the v2 user that the request's password or certificate authenticates.

@@ -18,12 +18,13 @@ use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::cost::{self, ATTEMPTS_MAX, Cost, WORK_MAX};
-use quorate_store::apply::outcome::Reply;
+use quorate_store::apply::outcome::{Reply, ReplyBody};
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
@@ -115,10 +116,23 @@ impl Authorized {
         allowance: Option<Cost>,
     ) -> impl Future<Output = Result<Reply, CallError>> {
         let member = self.member();
+        let writes_keys = matches!(
+            operation,
+            Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::LeaseRevoke(_)
+        );
+        let author = if writes_keys { self.request.author() } else { Bytes::new() };
         let command =
-            Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance };
+            Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance, author };
+
         let proposed = member.propose_noted(self.connection().number(), Some(&self.request.command), command);
-        proposed.inspect(move |outcome| room.settle_unless(matches!(outcome, Err(CallError::TimedOut))))
+        proposed.inspect(move |outcome| {
+            room.settle_unless(matches!(outcome, Err(CallError::TimedOut)));
+            if let Ok(reply) = outcome {
+                let revision =
+                    if let ReplyBody::V2(change) = &reply.body { change.index.cast_signed() } else { reply.revision };
+                self.request.notes.revision.store(revision, Relaxed);
+            }
+        })
     }
 
     fn is_upkeep(&self, operation: &Operation) -> bool {

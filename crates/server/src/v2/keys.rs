@@ -3,7 +3,7 @@
 use super::form::Form;
 use super::watch::Right;
 use super::{INSUFFICIENT, JSON, Unread, check_method, collected, json, propose, set_cluster_id, watch};
-use crate::request::{Authorized, V2Request};
+use crate::request::{Admission, Authorized, Demand, V2Request};
 use crate::v2_accounts::now_ns;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -17,6 +17,7 @@ use quorate_net::grpc::status::Status;
 use quorate_net::reply;
 use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::quoratepb::{V2Change, v2_change};
+use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
 use std::num::NonZeroUsize;
@@ -72,6 +73,17 @@ async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<R
         let text = "The request requires user authentication";
         return refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0);
     };
+    if let Some(admission) = admit(&call, &asked, key)
+        && let Err(status) = admission.await
+    {
+        asker.record().note_cause(&status.message);
+        return refuse(
+            StatusCode::SERVICE_UNAVAILABLE,
+            json::failure(300, "Raft Internal Error", status.message.as_bytes(), 0),
+            0,
+        );
+    }
+
     match asked {
         Asked::Read { path, recursive, sorted, quorum } => answer_read(&call, &path, recursive, sorted, quorum).await,
         Asked::Watch(spec) => match watch::begin(&spec, Right { call: call.clone(), key: key.into(), mark }) {
@@ -80,6 +92,19 @@ async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<R
         },
         Asked::Change { change, with_nodes } => answer_change(&call, change, with_nodes).await,
     }
+}
+
+/// Applies the limits to a request. A key of the v2 tree counts for the prefixes of its path.
+fn admit(call: &Authorized, asked: &Asked, key: &[u8]) -> Option<Admission> {
+    let demand = match asked {
+        Asked::Read { .. } | Asked::Watch(_) => Demand::Read,
+        Asked::Change { change, .. } if change.refresh => Demand::Upkeep,
+        Asked::Change { .. } => Demand::Write,
+    };
+
+    // The byte after the slash ends the range of the keys below a folder.
+    let below = asked.is_recursive().then(|| [key.strip_suffix(b"/").unwrap_or(key), b"0"].concat());
+    call.admit_demand(demand, Act::Inspect { key, range_end: below.as_deref().unwrap_or_default() })
 }
 
 async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {
@@ -104,6 +129,7 @@ async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Resul
     let form = Form::read(&head.method, content_type.as_deref(), query, &bytes).map_err(invalid_form)?;
     let now_ns = if head.method == Method::GET { 0 } else { asker.now_ns() };
     ask(&head.method, &form, path, now_ns)
+        .inspect(|asked| asker.record().note_form(bytes.len() + query.len(), asked.is_recursive()))
 }
 
 /// Judges a form's fields in etcd's order. Only changes need the time.

@@ -56,25 +56,26 @@ pub(crate) fn answer(
     let (head, body) = request.into_parts();
     let asker = V2Request::new(gate, origin, &head);
     async move {
-        if gate.is_quarantined() {
-            return refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster");
-        }
-        let Some(path) = unescape_path(head.uri.path()) else {
-            return refusal(StatusCode::BAD_REQUEST, "400 Bad Request");
+        let path = unescape_path(head.uri.path()).map(Bytes::from);
+        asker.record().note_path(path.clone().unwrap_or_default());
+
+        let response = match &path {
+            _ if gate.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
+            None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
+            Some(path) if is_redirected(path) => redirect(&head, path),
+            Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
+                let response = keys::answer(&asker, &head, body, path).await;
+                asker.finish(response.status());
+                response
+            }
+            Some(path) => match std::str::from_utf8(path) {
+                // In a box, so that the answers about keys are no larger than they need be.
+                Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
+                Err(_) => not_found(),
+            },
         };
-        if let Some(response) = redirect(&head, &path) {
-            return response;
-        }
-        if path == b"/v2/keys" || path.starts_with(b"/v2/keys/") {
-            let response = keys::answer(&asker, &head, body, &path).await;
-            asker.finish(response.status());
-            return response;
-        }
-        match std::str::from_utf8(&path) {
-            // In a box, so that the answers about keys are no larger than they need be.
-            Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
-            Err(_) => not_found(),
-        }
+        asker.record().note_response(&response);
+        response
     }
 }
 
@@ -149,16 +150,13 @@ async fn collect(connection: &Opened, body: Sent, bytes_max: usize) -> Result<By
 }
 
 /// As Go's router: a path with empty names or dots is asked for again without them.
-fn redirect(head: &Parts, path: &[u8]) -> Option<Response<ReplyBody>> {
-    if is_clean(path.strip_suffix(b"/").unwrap_or(path)) {
-        return None;
-    }
-    let wanted = clean_url(path);
-    if wanted == path {
-        return None;
-    }
+fn is_redirected(path: &[u8]) -> bool {
+    !is_clean(path.strip_suffix(b"/").unwrap_or(path)) && clean_url(path) != path
+}
+
+fn redirect(head: &Parts, path: &[u8]) -> Response<ReplyBody> {
     let query = head.uri.query().unwrap_or("");
-    Some(reply::redirect(StatusCode::MOVED_PERMANENTLY, &head.method, &form::escape_path(&wanted), query))
+    reply::redirect(StatusCode::MOVED_PERMANENTLY, &head.method, &form::escape_path(&clean_url(path)), query)
 }
 
 /// `None` when the method is among those allowed.

@@ -319,7 +319,7 @@ pub(crate) mod tests {
 
     /// An entry with one command of a caller, for handmade histories.
     pub(crate) fn entry_of(index: u64, id: u64, operation: Operation, caller: Caller) -> CommittedEntry {
-        let command = Command { id, operation: Some(operation), caller: Some(caller), allowance: None };
+        let command = Command { id, operation: Some(operation), caller: Some(caller), ..Command::default() };
         let batch = CommandBatch { commands: vec![command] };
         CommittedEntry { index, term: 1, payload: Payload::Commands(Bytes::from(batch.encode_to_vec())) }
     }
@@ -328,7 +328,7 @@ pub(crate) mod tests {
     pub(crate) fn entry(index: u64, term: u64, commands: Vec<(u64, Operation)>) -> CommittedEntry {
         let commands = commands
             .into_iter()
-            .map(|(id, operation)| Command { id, operation: Some(operation), caller: None, allowance: None })
+            .map(|(id, operation)| Command { id, operation: Some(operation), ..Command::default() })
             .collect();
         let batch = CommandBatch { commands };
         CommittedEntry { index, term, payload: Payload::Commands(Bytes::from(batch.encode_to_vec())) }

@@ -7,7 +7,7 @@ fn put(key: &'static str, value: &'static str, lease: i64) -> Operation {
 }
 
 fn apply(model: &mut Model, operation: Operation) -> Result<(i64, Body), Error> {
-    model.apply(&Command { id: 1, operation: Some(operation), caller: None, allowance: None }, 1)
+    model.apply(&Command { id: 1, operation: Some(operation), ..Command::default() }, 1)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn an_expiry_of_another_term_or_before_a_renewal_is_void() {
     apply(&mut model, grant).unwrap();
     apply(&mut model, Operation::LeaseRenew(LeaseRenew { id: 7 })).unwrap();
     for (term, renewals, alive) in [(2, 2, true), (1, 1, true), (1, 2, false)] {
-        apply(&mut model, Operation::LeaseExpire(LeaseExpire { id: 7, term, renewals })).unwrap();
+        apply(&mut model, Operation::LeaseExpire(LeaseExpire { id: 7, term, renewals, unix_s: 0 })).unwrap();
         assert_eq!(model.leases().contains_key(&7), alive, "term {term} renewals {renewals}");
     }
 }

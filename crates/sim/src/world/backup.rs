@@ -69,7 +69,7 @@ impl Backups {
 }
 
 fn command(operation: Operation) -> Input {
-    Input::Propose(vec![Command { id: 0, operation: Some(operation), caller: None, allowance: None }])
+    Input::Propose(vec![Command { id: 0, operation: Some(operation), ..Command::default() }])
 }
 
 impl World {

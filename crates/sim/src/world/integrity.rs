@@ -66,8 +66,7 @@ impl World {
         batch.commands.push(Command {
             id: 0,
             operation: Some(Operation::V2Change(Box::new(change))),
-            caller: None,
-            allowance: None,
+            ..Command::default()
         });
         batch.encode_to_vec().into()
     }

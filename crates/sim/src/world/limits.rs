@@ -57,7 +57,8 @@ impl World {
     }
 
     fn say_for_cluster(&mut self, member: usize, operation: Operation) {
-        let command = Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()), allowance: None };
+        let command =
+            Command { id: 0, operation: Some(operation), caller: Some(cluster_caller()), ..Command::default() };
         self.tell(member, Input::Propose(vec![command]));
     }
 

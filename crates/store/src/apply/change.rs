@@ -1,6 +1,6 @@
 //! Writes the puts and deletions of one command as one revision.
 //!
-//! Every write to a key passes through here, so the revision log, the key index, the leases, the digest and the watch
+//! Every write to a key passes through here, so the revision log, the key index, the leases, the limits, the digest and the watch
 //! events always change together.
 
 use crate::error::DiskError;
@@ -21,6 +21,8 @@ pub(crate) struct Change<'a> {
     /// Collects the events for watchers; `None` if there are no watchers.
     events: Option<&'a mut Vec<EventRecord>>,
     scratch: &'a mut Vec<u8>,
+    /// The encoded author that each record keeps; it may be empty.
+    author: &'a [u8],
     /// Number of keys written so far, which is also the next sub-revision.
     changes: u32,
     /// Number of range deletions. As in etcd, a range counts once, however many keys it holds.
@@ -36,8 +38,9 @@ impl<'a> Change<'a> {
         log: &'a mut RevLog,
         events: Option<&'a mut Vec<EventRecord>>,
         scratch: &'a mut Vec<u8>,
+        author: &'a [u8],
     ) -> Self {
-        Self { state, log, events, scratch, changes: 0, deletes: 0, put: 0, put_bytes: 0 }
+        Self { state, log, events, scratch, author, changes: 0, deletes: 0, put: 0, put_bytes: 0 }
     }
 
     /// Returns the revision and sub-revision of the next write. The first call increments the store's revision.
@@ -88,8 +91,14 @@ impl<'a> Change<'a> {
         let deletion = version.is_deletion();
         self.scratch.clear();
         version.put_key_value(self.scratch, key, value);
-        let location = self.log.append(at, deletion, self.scratch)?;
-        let previous = self.state.index.append(key, Version { location, ..version });
+        let location = self.log.append(at, deletion, self.scratch, self.author)?;
+        let version = Version { location, ..version };
+        let previous = self.state.index.append(key, version);
+
+        if !self.state.limits.0.is_empty() {
+            let size = |version: Version| (!version.is_deletion()).then(|| version.stored_bytes(key));
+            self.state.limits.note(key, previous.and_then(size), size(version));
+        }
 
         // The append may have opened a new segment, which readers need for the new location.
         let view = self.log.view();

@@ -6,6 +6,7 @@
 
 pub(crate) mod change;
 pub mod cost;
+mod limits;
 pub mod operation_counts;
 pub mod outcome;
 pub mod reply;
@@ -14,7 +15,7 @@ pub(crate) mod txn;
 use crate::apply::change::Change;
 use crate::apply::outcome::{LeaseChange, Outcome, Reply, ReplyBody};
 use crate::apply::reply::TxnAnswer;
-use crate::apply::txn::Failure;
+use crate::apply::txn::{Failure, Step};
 use crate::auth::{Act, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
@@ -23,13 +24,15 @@ use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Verdict;
 use crate::meta::lease::Renewal;
 use crate::mvcc::state::{Alarm, Core, State};
-use crate::storage::revlog::RevLog;
+use crate::storage::revlog::{AUTHOR_BYTES_MAX, RevLog};
 use crate::watch::EventRecord;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, DigestReport, LeaseExpire, MemberPublish, V2Change, V2Expire, V2Shift};
+use quorate_proto::quoratepb::{
+    Author, Command, DigestReport, LeaseExpire, LimitChange, LimitResponse, MemberPublish, V2Change, V2Expire, V2Shift,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -65,12 +68,15 @@ pub(crate) struct Applier<'a> {
     pub(crate) term: u64,
     /// Collects the compactions of the entry, whose background work starts after the entry.
     pub(crate) compacted: &'a mut Vec<AppliedCompaction>,
+    /// The encoded author of the command that is being applied.
+    pub(crate) author: &'a [u8],
 }
 
-impl Applier<'_> {
+impl<'a> Applier<'a> {
     /// Applies one command. If `answer` is true, the caller waits at this member, and its reply is added to the
     /// outcome.
-    pub(crate) fn apply(&mut self, command: &Command, answer: bool) -> Result<(), DiskError> {
+    pub(crate) fn apply(&mut self, command: &'a Command, answer: bool) -> Result<(), DiskError> {
+        self.author = &command.author;
         let operation = command.operation.as_ref();
         let refusal = operation.and_then(|operation| self.alarm_against(operation)).or_else(|| {
             let act = Act::of(operation);
@@ -121,7 +127,7 @@ impl Applier<'_> {
             Some(Operation::Put(request)) => self.put(request, answer),
             Some(Operation::DeleteRange(request)) => {
                 let core = self.core;
-                let answered = self.change(|change| txn::delete_range(core, change, request, answer))?;
+                let answered = self.change(self.author, |change| txn::delete_range(core, change, request, answer))?;
                 Ok(ReplyBody::DeleteRange(Box::new(answered)))
             }
             Some(Operation::Txn(request)) => self.txn(request, answer),
@@ -133,7 +139,7 @@ impl Applier<'_> {
                 self.outcome.leases.push(LeaseChange::Granted { id: request.id, ttl_s: request.ttl, renewals });
                 Ok(ReplyBody::Lease { id: request.id, ttl_s: request.ttl })
             }
-            Some(Operation::LeaseRevoke(request)) => self.end_lease(request.id),
+            Some(Operation::LeaseRevoke(request)) => self.end_lease(request.id, Author::default()),
             Some(Operation::LeaseRenew(request)) => {
                 let Renewal { ttl_s, renewals } = self.state.leases.renew(request.id)?;
                 self.note_lease(0x12, request.id);
@@ -168,6 +174,7 @@ impl Applier<'_> {
             Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
             None => Err(Error::UnknownCommand.into()),
             Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
+            Some(Operation::LimitChange(change)) => self.change_limits(change),
             Some(Operation::V2Shift(shift)) => Ok(self.shift_v2(shift)),
             Some(Operation::V2Change(change)) => Ok(self.change_v2(change)),
             Some(Operation::V2Expire(expire)) => Ok(self.expire_v2(expire)),
@@ -203,8 +210,16 @@ impl Applier<'_> {
     }
 
     /// Calls `run` with a new `Change`, and adds its puts and deletions to the counters.
-    fn change<T>(&mut self, run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>) -> Result<T, Failure> {
-        let mut change = Change::new(self.state, self.log, self.events.as_deref_mut(), self.scratch);
+    fn change<T>(
+        &mut self,
+        author: &[u8],
+        run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        // Releases below feature level 3 cannot read a record with an author.
+        let is_kept = self.state.feature_level >= FeatureLevel::V0_3 && author.len() <= AUTHOR_BYTES_MAX;
+        let author = if is_kept { author } else { &[] };
+
+        let mut change = Change::new(self.state, self.log, self.events.as_deref_mut(), self.scratch, author);
         let result = run(&mut change);
         self.core.counters.puts.fetch_add(change.put, Relaxed);
         self.core.counters.put_bytes.fetch_add(change.put_bytes, Relaxed);
@@ -222,8 +237,9 @@ impl Applier<'_> {
     fn put(&mut self, request: &PutRequest, answer: bool) -> Result<ReplyBody, Failure> {
         txn::check_lease(self.state, request)?;
         txn::check_previous(self.state, request)?;
+        limits::check(self.state, &[Step::Put(request)])?;
         let core = self.core;
-        let answered = self.change(|change| txn::put(core, change, request, answer))?;
+        let answered = self.change(self.author, |change| txn::put(core, change, request, answer))?;
         Ok(ReplyBody::Put(Box::new(answered)))
     }
 
@@ -235,8 +251,9 @@ impl Applier<'_> {
         txn::check(self.state, &steps)?;
         let core = self.core;
         txn::read_ahead(core, self.state, &steps, answer)?;
+        limits::check(self.state, &steps)?;
 
-        let answered = self.change(|change| txn::execute(core, change, &steps, answer))?;
+        let answered = self.change(self.author, |change| txn::execute(core, change, &steps, answer))?;
         Ok(ReplyBody::Txn(Box::new(TxnAnswer { revision: self.state.revision, ..answered })))
     }
 
@@ -255,10 +272,14 @@ impl Applier<'_> {
         Ok(ReplyBody::Done)
     }
 
-    fn end_lease(&mut self, id: i64) -> Result<ReplyBody, Failure> {
+    /// Ends a lease and deletes its keys. The fields of `cause` are added to the command's author.
+    fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
         self.note_lease(0x13, id);
-        self.change(|change| {
+
+        // Two encoded messages in a row decode as one with the fields of both.
+        let author = [self.author, &Author { ended_lease: id, ..cause }.encode_to_vec()].concat();
+        self.change(&author, |change| {
             for key in &keys {
                 change.delete_range(&KeyRange::new(key.clone(), bytes::Bytes::new()))?;
             }
@@ -280,7 +301,7 @@ impl Applier<'_> {
         }
 
         self.core.counters.leases_expired.fetch_add(1, Relaxed);
-        self.end_lease(request.id)
+        self.end_lease(request.id, Author { unix_s: request.unix_s, expired: true, ..Author::default() })
     }
 
     /// Records a member's digest in the current round, and raises a CORRUPT alarm for each member that differs from the
@@ -361,6 +382,17 @@ impl Applier<'_> {
             self.state.digest(&bytes);
         }
         Ok(ReplyBody::Done)
+    }
+
+    fn change_limits(&mut self, change: &LimitChange) -> Result<ReplyBody, Failure> {
+        let removed = self.state.limits.change(change)?;
+        let first_new = self.state.limits.0.len() - change.set.len();
+        self.state.count_limited(first_new);
+
+        self.state.digest(&[&[0x51][..], &change.encode_to_vec()].concat());
+        self.core.publish_limits(self.state);
+        let set = self.state.limits.statuses().split_off(first_new);
+        Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
     /// Raises the cluster's feature level. The level is not part of the digest, so that the tools of release 0.2.0 can
@@ -467,6 +499,7 @@ fn touches_data(operation: &Operation) -> bool {
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)
+        | Operation::LimitChange(_)
         | Operation::Alarm(_)
         | Operation::MemberPublish(_)
         | Operation::ClusterVersionSet(_)

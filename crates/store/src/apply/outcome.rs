@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::meta::feature_level::FeatureLevel;
 use crate::v2::ChangeOutcome;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
+use quorate_proto::quoratepb::LimitResponse;
 
 /// The result of applying one log entry.
 #[derive(Debug, Default)]
@@ -62,6 +63,8 @@ pub enum ReplyBody {
     Members(Vec<Member>),
     /// The reply to a change of the v2 tree.
     V2(Box<ChangeOutcome>),
+    /// The reply to a change of the limits, without its header.
+    Limits(Box<LimitResponse>),
     /// A reply that consists only of the header.
     Done,
 }

@@ -26,6 +26,13 @@ pub enum Act<'a> {
         /// The end of the range. It is empty for a single key, and one zero byte for all keys from `key` on.
         range_end: &'a [u8],
     },
+    /// A History or Browse request, which reads these keys.
+    Inspect {
+        /// The first key.
+        key: &'a [u8],
+        /// The end of the range, as in `Watch`.
+        range_end: &'a [u8],
+    },
     /// A Compact request.
     Compact,
     /// A LeaseGrant request.
@@ -98,6 +105,7 @@ impl<'a> Act<'a> {
             Operation::LeaseRevoke(request) => Self::LeaseRevoke(request.id),
             Operation::LeaseRenew(request) => Self::LeaseRenew(request.id),
             Operation::Alarm(request) => Self::Alarm(request.action),
+            Operation::LimitChange(_) => Self::Call(Method::Limit),
             // As in etcd, the member that receives a call authorizes a change of the members or of the version, by its
             // method. That member also authorizes a change of the v2 tree, against the v2 users or the v3 role root.
             Operation::LeaseExpire(_)

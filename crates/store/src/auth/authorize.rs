@@ -78,6 +78,7 @@ impl AuthView {
             | Act::DeleteRange(_)
             | Act::Txn(_)
             | Act::Watch { .. }
+            | Act::Inspect { .. }
             | Act::Contend { .. }
             | Act::Unlock(_)
             | Act::Proclaim { .. }
@@ -163,7 +164,9 @@ impl User {
             Act::Put(request) => self.puts(request, leases),
             Act::DeleteRange(request) => self.deletes(request),
             Act::Txn(request) => self.transacts(request, leases),
-            Act::Watch { key, range_end } => self.reads(if key.is_empty() { &[0] } else { key }, range_end),
+            Act::Watch { key, range_end } | Act::Inspect { key, range_end } => {
+                self.reads(if key.is_empty() { &[0] } else { key }, range_end)
+            }
             Act::Contend { name, lease } => {
                 let queue = Queue::new(name);
                 self.reads_queue(&queue) && self.writes(&queue.key(lease), &[]) && self.attaches(lease, leases)

@@ -10,7 +10,9 @@ impl Coded for Error {
             Self::Auth(error) => error.code(),
             Self::KeyNotFound | Self::InvalidDowngradeTarget => Code::InvalidArgument,
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OutOfRange,
-            Self::NoSpace | Self::TooCostly | Self::OverAllowance | Self::AnswerTooLarge => Code::ResourceExhausted,
+            Self::NoSpace | Self::TooCostly | Self::OverAllowance | Self::AnswerTooLarge | Self::OverLimit => {
+                Code::ResourceExhausted
+            }
             Self::LeaseNotFound | Self::MemberNotFound => Code::NotFound,
             Self::Corrupt => Code::DataLoss,
             // etcd hands out its client's error here, which has no code on the wire.
@@ -23,6 +25,7 @@ impl Coded for Error {
             | Self::ClusterVersionUnavailable
             | Self::DowngradeInProcess
             | Self::UnknownCommand
+            | Self::TooManyLimits
             | Self::NoInflightDowngrade => Code::FailedPrecondition,
         }
     }

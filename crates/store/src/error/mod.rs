@@ -84,6 +84,12 @@ pub enum Error {
     /// The read would exceed the memory limit for a single read.
     #[error("quorate: the answer needs too much memory: ask for fewer keys at a time")]
     AnswerTooLarge,
+    /// The write would take a prefix beyond a limit on its keys or bytes.
+    #[error("quorate: an operator has limited the keys or bytes of this prefix, and the write would exceed that limit")]
+    OverLimit,
+    /// The cluster has [`crate::meta::limits::LIMITS_MAX`] limits.
+    #[error("quorate: the cluster has as many limits as it can hold: remove some first")]
+    TooManyLimits,
 }
 
 /// A failure to open, read or write the member's own files. The member stops unless it can repair the damage. The text

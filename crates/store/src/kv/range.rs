@@ -52,6 +52,18 @@ impl KeyRange {
         Self { start: Bytes::new(), end: RangeEnd::Open }
     }
 
+    /// Returns the range of all keys with a prefix.
+    pub fn of_prefix(prefix: &[u8]) -> Self {
+        Self::new(Bytes::copy_from_slice(prefix), prefix_end(prefix).into())
+    }
+
+    /// Returns the part of this range whose keys have a prefix. It may be empty.
+    pub fn within_prefix(&self, prefix: &[u8]) -> Self {
+        let other = Self::of_prefix(prefix);
+        let end = [self.exclusive_end(), other.exclusive_end()].into_iter().flatten().min();
+        Self { start: other.start.max(self.start.clone()), end: end.map_or(RangeEnd::Open, RangeEnd::Before) }
+    }
+
     /// Returns whether a key lies in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {

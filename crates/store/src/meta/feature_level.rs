@@ -12,7 +12,8 @@ pub struct FeatureLevel(pub u32);
 impl FeatureLevel {
     /// Releases 0.1.0 and 0.2.0, which publish no level.
     pub const BASE: Self = Self(0);
-    /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, members that rejoin, and checkpoints of version 2.
+    /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, members that rejoin,
+    /// limits, records with authors, and checkpoints of version 2.
     pub const V0_3: Self = Self(3);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_3;
@@ -23,6 +24,7 @@ impl FeatureLevel {
             // Release 0.2.0 knows backup orders, but cannot be told from 0.1.0 by its level.
             Operation::BackupOrder(_) => Self::V0_3,
             Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
+            Operation::LimitChange(_) => Self::V0_3,
             Operation::MemberChange(change) if change.rejoins => Self::V0_3,
             // Release 0.1.0 skips these two, and nothing is lost: each mark is followed by another.
             Operation::TimeMark(_) | Operation::BackupMark(_) => Self::BASE,

@@ -5,6 +5,7 @@ pub mod downgrade;
 pub mod feature_level;
 pub(crate) mod integrity;
 pub mod lease;
+pub mod limits;
 pub mod members;
 pub mod quota;
 pub mod times;

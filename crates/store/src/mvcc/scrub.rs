@@ -39,7 +39,7 @@ impl Scrub {
         while bytes < bytes_max {
             match self.scan.next() {
                 None => return Ok(Scrubbed::Ended(bytes)),
-                Some(Ok(record)) => bytes += (record.key_value.len() + RECORD_OVERHEAD) as u64,
+                Some(Ok(record)) => bytes += (record.key_value.len() + record.author.len() + RECORD_OVERHEAD) as u64,
                 Some(Err(_)) if self.core.installs.load(Acquire) != self.installs => return Ok(Scrubbed::Ended(bytes)),
                 Some(Err(error)) => return Err(self.core.broken(&error)),
             }

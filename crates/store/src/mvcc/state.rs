@@ -10,6 +10,7 @@ use crate::meta::backup::{Backup, Boundary};
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
+use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
@@ -80,6 +81,8 @@ pub(crate) struct State {
     pub(crate) times: Times,
     /// The replicated state of the continuous backup.
     pub(crate) backup: Backup,
+    /// The limits that operators have set. Code that changes them must call [`Core::publish_limits`].
+    pub(crate) limits: Limits,
     /// A summary of the state before the entry that is being applied; `None` between entries.
     pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
@@ -128,6 +131,8 @@ pub(crate) struct Core {
     pub(crate) auth: RwLock<Arc<AuthView>>,
     /// Twice the auth revision, plus 1 if auth is enabled. It is an atomic because every request reads it.
     pub(crate) auth_mark: AtomicU64,
+    /// See [`crate::reader::StoreReader::limits_mark`].
+    pub(crate) limits_mark: AtomicU64,
     /// The watchers of the v2 tree. Its lock is taken after that of `state`, never before.
     pub(crate) v2_hub: v2::Hub,
     /// Counters of the requests to the v2 tree.
@@ -162,6 +167,11 @@ impl Core {
         *self.auth.write() = auth.clone();
         self.counters.auth_bytes.store(auth.bytes(), Ordering::Relaxed);
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
+    }
+
+    /// Tells the readers that the limits have changed. Each change is part of the digest, so the digest can serve as the mark.
+    pub(crate) fn publish_limits(&self, state: &State) {
+        self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
 
     /// Applies a change of users or roles, and publishes the result to the readers.
@@ -283,6 +293,16 @@ impl State {
             version.map_or(ControlFlow::Continue(()), |version| visit(key, version))
         });
         resume
+    }
+
+    /// Counts the keys or bytes of the prefixes of all limits from position `first` on.
+    pub(crate) fn count_limited(&mut self, first: usize) {
+        for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
+            self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
+                tracked.used += tracked.weight(key, versions.last().map(|version| version.stored_bytes(key)));
+                ControlFlow::Continue(())
+            });
+        }
     }
 
     /// Returns whether a NOSPACE alarm is active, which refuses puts and lease grants.

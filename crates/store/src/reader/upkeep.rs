@@ -95,7 +95,7 @@ mod tests {
             Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).expect("a new one");
         let commands = [put("lease/node-1", 600, 0), put("large", 5_000, 0)];
         let commands =
-            commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), caller: None, allowance: None });
+            commands.map(|put| Command { id: 1, operation: Some(Operation::Put(put)), ..Command::default() });
         let batch = CommandBatch { commands: commands.into() }.encode_to_vec();
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
 

@@ -105,6 +105,7 @@ impl Store {
             digest_round: state.digest_round.record(),
             time_marks: state.times.record(),
             backup: state.backup.record(),
+            limits: state.limits.record(),
             feature_level: state.feature_level.0,
             cluster_version: state.cluster_version.clone(),
             downgrade_target: state.downgrade_target.clone(),

@@ -17,6 +17,7 @@ use crate::meta::backup::Backup;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
+use crate::meta::limits::Limits;
 use crate::meta::members::{Membership, decode_change};
 use crate::meta::quota::SHORTAGE;
 use crate::meta::times::Times;
@@ -197,6 +198,7 @@ impl Store {
             installs: AtomicU64::new(0),
             compaction_hashes: Mutex::new(CompactionHashes::default()),
             pruned_revision: AtomicI64::new(compact_revision),
+            limits_mark: AtomicU64::new(0),
             v2_hub: v2::Hub::default(),
             v2_stats: v2::Stats::default(),
         });
@@ -219,6 +221,7 @@ impl Store {
 
         let auth = store.core.auth.read().clone();
         store.core.set_auth(&auth);
+        store.core.publish_limits(&store.core.state.read());
         store.count_sizes();
         if let Some(error) = broken {
             store.quarantine(&error.to_string());
@@ -306,6 +309,7 @@ impl Store {
                 index,
                 term,
                 compacted: &mut compacted,
+                author: &[],
             };
 
             for command in commands {
@@ -494,6 +498,7 @@ impl Store {
             let mut shared = self.core.state.write();
             self.core.set_auth(&state.auth);
             self.core.feature_level.store(state.feature_level.0, Relaxed);
+            self.core.publish_limits(&state);
             *shared = state;
             *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
@@ -591,7 +596,7 @@ fn load(
 
 /// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.
 fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leases) -> State {
-    State {
+    let mut state = State {
         index,
         view: log.view(),
         revision: checkpoint.revision.max(FIRST_REVISION),
@@ -602,6 +607,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         digest_round: Round::load(checkpoint.digest_round.as_ref()),
         times: Times::load(&checkpoint.time_marks),
         backup: Backup::load(checkpoint.backup.as_ref()),
+        limits: Limits::load(&checkpoint.limits),
         entry_begun: None,
         members: Membership::load(checkpoint),
         feature_level: FeatureLevel(checkpoint.feature_level),
@@ -614,5 +620,8 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         bump_marker: checkpoint.bump_marker,
         applied_index: checkpoint.applied_index,
         applied_term: checkpoint.applied_term,
-    }
+    };
+
+    state.count_limited(0);
+    state
 }

@@ -251,9 +251,10 @@ fn position_of(record: &[u8]) -> Option<RecordPosition> {
 /// Returns whether a replacement record matches the index entry of the damaged record.
 fn fits(record: &[u8], key: &[u8], version: &Version) -> bool {
     let Ok(parts) = decode(record) else { return false };
-    let Location { length, .. } = version.location;
-    let fields = key_fields(parts.deletion, &record[parts.payload]);
+    let Location { length, author_bytes, .. } = version.location;
+    let fields = key_fields(parts.deletion, &record[parts.payload.clone()]);
     record.len() == length as usize
+        && parts.author_bytes() == author_bytes
         && parts.deletion == version.is_deletion()
         && fields.is_some_and(|fields| {
             (fields.key, fields.create_revision, fields.version, fields.lease)

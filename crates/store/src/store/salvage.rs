@@ -90,13 +90,16 @@ impl Salvage {
     pub fn each(&self, take: &mut dyn FnMut(Record) -> Result<(), DiskError>) -> Result<(), DiskError> {
         let (segments, newest) = (&self.checkpoint.segments, self.checkpoint.revision);
         salvage(&*self.disk, &self.folder, segments, newest, &mut |found| match found {
-            Salvaged::Record { revision, deletion, key_value, .. } => {
-                take(Record { revision, deletion, key_value: Bytes::copy_from_slice(key_value) })
-            }
+            Salvaged::Record { revision, deletion, key_value, author, .. } => take(Record {
+                revision,
+                deletion,
+                key_value: Bytes::copy_from_slice(key_value),
+                author: Bytes::copy_from_slice(author),
+            }),
             Salvaged::Lost { revision, fields, .. } => {
                 let key = Bytes::copy_from_slice(fields.key);
                 let key_value = KeyValue { key, ..KeyValue::default() }.encode_to_vec().into();
-                take(Record { revision, deletion: true, key_value })
+                take(Record { revision, deletion: true, key_value, author: Bytes::new() })
             }
             Salvaged::Gap { .. } => Ok(()),
         })
@@ -116,8 +119,9 @@ mod tests {
 
     const CONFIG: RevLogConfig = RevLogConfig { segment_bytes: 1_500, buffer_bytes: 100 };
     const NEWEST: i64 = 61;
+    const AUTHOR: &[u8] = b"me";
     /// From a record's first byte to its value, and to its length.
-    const VALUE_OFFSET: u64 = RECORD_OVERHEAD as u64 + 12;
+    const VALUE_OFFSET: u64 = (RECORD_OVERHEAD + 1 + AUTHOR.len()) as u64 + 12;
     const LENGTH_OFFSET: u64 = 4;
 
     /// Three keys in turn, again and again, and one that is written once; the records fill several segments.
@@ -128,7 +132,10 @@ mod tests {
             let key = if main == 10 { "k9".into() } else { format!("k{}", main % 3).into() };
             let value = vec![main as u8; 30].into();
             let key_value = KeyValue { key, create_revision: main, mod_revision: main, version: 1, value, lease: 0 };
-            seed.append(Revision { main, sub: 0 }, false, &key_value.encode_to_vec()).expect("in order");
+            let key_value = key_value.encode_to_vec().into();
+            let record =
+                Record { revision: Revision { main, sub: 0 }, deletion: false, key_value, author: AUTHOR.into() };
+            seed.append_record(&record).expect("in order");
         }
         let checkpoint = seed.finish(Checkpoint { compact_revision: -1, ..Checkpoint::default() }).expect("finished");
         let sealed: Vec<bool> = checkpoint.segments.iter().map(|segment| segment.sealed).collect();
@@ -159,7 +166,11 @@ mod tests {
         let salvage = Salvage::open(disk, "store").expect("read").expect("a store");
         let new = Arc::new(MemoryDisk::new());
         let mut seed = StoreSeed::begin(new.clone(), "store", CONFIG).expect("begun");
-        salvage.each(&mut |record| seed.append(record.revision, record.deletion, &record.key_value)).expect("in order");
+        let mut take = |record: Record| {
+            assert_eq!(record.author, if record.deletion { b"" } else { AUTHOR });
+            seed.append_record(&record)
+        };
+        salvage.each(&mut take).expect("in order");
         seed.finish(salvage.checkpoint().clone()).expect("finished");
         let store = Store::open(new, "store", StoreConfig { revlog: CONFIG }, Bootstrap::default()).expect("a store");
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };

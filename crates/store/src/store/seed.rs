@@ -7,7 +7,7 @@ use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
 use crate::storage::persist::StoreFolder;
-use crate::storage::revlog::{RevLog, RevLogConfig};
+use crate::storage::revlog::{AUTHOR_BYTES_MAX, Record, RevLog, RevLogConfig};
 use crate::store::FIRST_REVISION;
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
@@ -40,10 +40,28 @@ impl StoreSeed {
     ///
     /// Refuses one that is not in revision order, or whose key-value is none of this revision.
     pub fn append(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<(), DiskError> {
+        self.append_by(revision, deletion, key_value, &[])
+    }
+
+    /// Works like [`Self::append`] for a record of another store, and keeps its author.
+    pub fn append_record(&mut self, record: &Record) -> Result<(), DiskError> {
+        self.append_by(record.revision, record.deletion, &record.key_value, &record.author)
+    }
+
+    fn append_by(
+        &mut self,
+        revision: Revision,
+        deletion: bool,
+        key_value: &[u8],
+        author: &[u8],
+    ) -> Result<(), DiskError> {
         let Revision { main, sub } = revision;
         let refused = |what: &str| Err(DiskError::corrupt(HISTORY, 0, format!("revision {main}.{sub}: {what}")));
         if revision <= self.log.last_revision() || main <= 0 || u32::try_from(sub).is_err() {
             return refused("not in order");
+        }
+        if author.len() > AUTHOR_BYTES_MAX {
+            return refused("an author that is too long");
         }
         let fields = match KeyValue::decode(key_value) {
             Ok(fields) if fields.key.is_empty() => return refused("a record without a key"),
@@ -60,7 +78,12 @@ impl StoreSeed {
         }
         // Readers take the key from the front, where every etcd writes it; anything else is written anew.
         let canonical = fields.encode_to_vec();
-        self.log.append(revision, deletion, if key_value.first() == Some(&0x0a) { key_value } else { &canonical })?;
+        self.log.append(
+            revision,
+            deletion,
+            if key_value.first() == Some(&0x0a) { key_value } else { &canonical },
+            author,
+        )?;
         let sum = u64::from(crc32c::crc32c_append(crc32c::crc32c(&main.to_le_bytes()), key_value));
         self.digest = (self.digest.rotate_left(5) ^ sum).wrapping_mul(0x517c_c1b7_2722_0a95);
         Ok(())

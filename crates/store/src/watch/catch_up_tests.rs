@@ -60,7 +60,7 @@ impl World {
 
     fn apply(&mut self, operations: Vec<Operation>) {
         self.index += 1;
-        let command = |operation| Command { id: 0, operation: Some(operation), caller: None, allowance: None };
+        let command = |operation| Command { id: 0, operation: Some(operation), ..Command::default() };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
         self.store.apply_commands(self.index, 1, batch.encode_to_vec().into(), &|_| false).unwrap();
     }

@@ -220,7 +220,7 @@ fn store_with(puts: usize) -> Store {
     let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 4 << 10 } };
     let mut store = Store::open(Arc::new(MemoryDisk::new()), "store", config, Bootstrap::default()).unwrap();
     let put = PutRequest { key: "key".into(), value: "value".into(), ..PutRequest::default() };
-    let command = Command { id: 0, operation: Some(Operation::Put(put)), caller: None, allowance: None };
+    let command = Command { id: 0, operation: Some(Operation::Put(put)), ..Command::default() };
     let batch = CommandBatch { commands: vec![command; puts] };
     store.apply_commands(1, 1, batch.encode_to_vec().into(), &|_| false).unwrap();
     store

@@ -209,6 +209,7 @@ impl Machine {
             "renew" => Operation::LeaseRenew(LeaseRenew { id: words.number() }),
             "revoke" => Operation::LeaseRevoke(LeaseRevokeRequest { id: words.number() }),
             "expire" => Operation::LeaseExpire(LeaseExpire {
+                unix_s: 0,
                 id: words.number(),
                 term: words.number(),
                 renewals: words.number(),
@@ -224,7 +225,7 @@ impl Machine {
         let index = place.index;
         let commands = commands.into_iter().zip(1..);
         let commands = commands
-            .map(|((caller, operation), id)| Command { id, operation: Some(operation), caller, allowance: None })
+            .map(|((caller, operation), id)| Command { id, operation: Some(operation), caller, ..Command::default() })
             .collect();
         let batch = Bytes::from(CommandBatch { commands }.encode_to_vec());
         let outcome = place.store().apply_commands(index, term, batch.clone(), &|_| true).unwrap();
@@ -447,7 +448,7 @@ fn reply_lines(reply: &Result<Reply, Error>) -> String {
         ReplyBody::Lease { id, ttl_s } => format!("lease {id}, {ttl_s} s\n"),
         ReplyBody::Alarms(alarms) => alarm_lines(alarms),
         ReplyBody::Members(members) => format!("{} members\n", members.len()),
-        ReplyBody::V2(_) => unreachable!("these scripts change no v2 key"),
+        ReplyBody::V2(_) | ReplyBody::Limits(_) => unreachable!("these scripts change no v2 key and no limit"),
         ReplyBody::Done => format!("revision {}\n", reply.revision),
     }
 }

@@ -39,7 +39,7 @@ fn open_like(path: &Path, other: &Metadata) -> io::Result<File> {
 }
 
 /// The file and what is known of it.
-pub(super) struct RotatingFile {
+pub struct RotatingFile {
     path: PathBuf,
     rotation: LogRotation,
     file: File,
@@ -50,7 +50,8 @@ pub(super) struct RotatingFile {
 }
 
 impl RotatingFile {
-    pub(super) fn open(path: PathBuf, rotation: LogRotation) -> io::Result<Self> {
+    /// Opens the file to append to it.
+    pub fn open(path: PathBuf, rotation: LogRotation) -> io::Result<Self> {
         let file = open(&path)?;
         let bytes = file.metadata()?.len();
         let opened = Self { path, rotation, file, bytes, is_tidying: Arc::default() };
@@ -67,6 +68,18 @@ impl RotatingFile {
         self.file.write_all(line)?;
         self.bytes += length;
         Ok(())
+    }
+
+    /// Appends lines, and leaves no part of them in the file if that fails. If another program has moved or removed the file, this
+    /// begins a new one.
+    pub fn write_whole(&mut self, lines: &[u8], now: SystemTime) -> io::Result<()> {
+        let own = self.file.metadata()?;
+        if !fs::metadata(&self.path).is_ok_and(|found| (found.dev(), found.ino()) == (own.dev(), own.ino())) {
+            self.file = open_like(&self.path, &own)?;
+        }
+
+        self.bytes = self.file.metadata()?.len();
+        self.write(lines, now).inspect_err(|_| drop(self.file.set_len(self.bytes)))
     }
 
     fn set_aside(&mut self, now: SystemTime) -> io::Result<()> {

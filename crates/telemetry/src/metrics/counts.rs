@@ -52,6 +52,12 @@ counted! {
     Counts {
         client_connections: Gauge, "quorate_client_connections",
             "Client connections that are open.";
+        calls_limited: Counter, "quorate_limited_calls_total",
+            "Calls that a limit on requests has delayed, or that a block has refused.";
+        audit_lines_dropped: Counter, "quorate_audit_dropped_lines_total",
+            "Lines that are missing from the audit log, because its file did not take them.";
+        audit_failing: Gauge, "quorate_audit_failing",
+            "1 while the audit log's file fails or falls behind.";
         dns_queries: Counter, "quorate_dns_queries_total",
             "DNS messages that have arrived, malformed ones included.";
         dns_keys: Gauge, "quorate_dns_keys",

@@ -1,20 +1,26 @@
-//! `history`: what became of one key, up to now.
+//! `history`: the changes of one key since the last compaction, with their authors.
 //!
-//! Not here: rolling back. The invariant: the changes are complete from the last compaction to the moment of the question.
+//! A server without the method `History` is asked with a watch, which gives the same changes without authors.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use quorate_backup::choice::Target;
+use quorate_go_compat::{Moment, escape, lease_text, quote, word};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::mvccpb::{Event, event::EventType};
+use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+use quorate_proto::quoratepb::{HistoryRequest, HistoryResponse, KeyVersion};
+use serde_json::{Value, json};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use crate::ctl::client::{Client, Watch};
-use crate::ctl::failure::{self, Failure};
-use crate::ctl::invocation::Invocation;
-use crate::ctl::print::{Format, Printable, write_out};
+use crate::ctl::failure::{self, CallError, Failure};
+use crate::ctl::invocation::{Invocation, printer};
+use crate::ctl::print::{Format, Printable, Printer, write_out};
 use crate::ctl::watch_reply::WatchReply;
-use quorate_go_compat::{quote, word};
+use crate::point::Point;
+use crate::restored::Restored;
 
 /// How often the server is asked whether that was all: it says nothing while it still reads.
 const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,10 +28,52 @@ const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
 /// `history`
 pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
     let [key] = run.words() else { return Err(Failure::arguments("history takes one key")) };
-    let key = word::bytes(key);
+    let key = Bytes::from(word::bytes(key));
+    if !run.values.text("backup").is_empty() {
+        return from_backup(run, key).await;
+    }
+    if run.values.is_given("at") {
+        return Err(Failure::arguments("--at needs --backup"));
+    }
+
     let (mut client, printer) = run.client().await?;
+    match pages(&key, async |request| client.ask(request).await).await {
+        Err(CallError { code: tonic::Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
+        history => print(printer, &key, &history?),
+    }
+}
+
+async fn from_backup(mut run: Invocation, key: Bytes) -> Result<(), Failure> {
+    let at = run.values.given("at").map(Point::read).transpose().map_err(Failure::arguments)?;
+    let printer = printer(&*run.settings()?);
+    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
+    outcome.print_notes();
+
+    let reader = restored.store().reader();
+    let history = pages(&key, async |request| reader.history(&request)).await.map_err(anyhow::Error::from)?;
+    print(printer, &key, &history)
+}
+
+/// Reads all pages, and returns the versions in the order of their revisions.
+async fn pages<E>(
+    key: &Bytes,
+    mut ask: impl AsyncFnMut(HistoryRequest) -> Result<HistoryResponse, E>,
+) -> Result<HistoryResponse, E> {
+    let request = HistoryRequest { key: key.clone(), ..HistoryRequest::default() };
+    let mut history = ask(request.clone()).await?;
+    while let Some(before) = history.versions.last().map(|oldest| oldest.revision).filter(|_| history.more) {
+        let page = ask(HistoryRequest { before, ..request.clone() }).await?;
+        history.versions.extend(page.versions);
+        history.more = page.more;
+    }
+
+    history.versions.reverse();
+    Ok(history)
+}
+
+async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Failure> {
     let deadline = client.command_deadline();
-    let range = pb::RangeRequest { key: key.into(), ..Default::default() };
+    let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
     let newest = client.call(range.clone(), deadline).await?.header.unwrap_or_default();
     let mut events = Vec::new();
     let mut start_revision = 1;
@@ -37,10 +85,18 @@ pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
         events.extend(kept.map(|kv| Event { kv: Some(kv), ..Default::default() }));
         start_revision = compact_revision + 1;
     }
-    if printer.format != Format::Simple {
-        return printer.print(Printable::Watch(&WatchReply { header: Some(newest), events, ..Default::default() }));
-    }
-    write_out(events.iter().map(line).collect::<String>().as_bytes())
+
+    let version = |event: Event| {
+        let deleted = event.r#type() == EventType::Delete;
+        let KeyValue { mod_revision: revision, value, create_revision, version, lease, .. } =
+            event.kv.unwrap_or_default();
+        KeyVersion { revision, deleted, value, create_revision, version, lease, ..KeyVersion::default() }
+    };
+    Ok(HistoryResponse {
+        header: Some(newest),
+        versions: events.into_iter().map(version).collect(),
+        ..HistoryResponse::default()
+    })
 }
 
 /// Reads the events of a key between two revisions, or says up to which revision they are compacted.
@@ -78,10 +134,59 @@ async fn read(
     }
 }
 
-fn line(event: &Event) -> String {
-    let kv = event.kv.clone().unwrap_or_default();
-    match event.r#type() {
-        EventType::Put => format!("revision {}: {}\n", kv.mod_revision, quote(&kv.value)),
-        EventType::Delete => format!("revision {}: deleted\n", kv.mod_revision),
+fn print(printer: Printer, key: &Bytes, history: &HistoryResponse) -> Result<(), Failure> {
+    if printer.format == Format::Simple {
+        return write_out(history.versions.iter().map(line).collect::<String>().as_bytes());
     }
+
+    let events = history.versions.iter().map(|version| event(key, version)).collect();
+    let mut text =
+        printer.render(Printable::Watch(&WatchReply { header: history.header, events, ..Default::default() }))?;
+
+    // The JSON is that of a watch, with one more field.
+    if let Some(end) = text.iter().rposition(|&byte| byte == b'}').filter(|_| printer.format == Format::Json) {
+        let authors: Value = history.versions.iter().filter(|version| has_author(version)).map(author_json).collect();
+        text.splice(end..end, format!(",\"Authors\":{authors}").into_bytes());
+    }
+    write_out(&text)
+}
+
+fn event(key: &Bytes, it: &KeyVersion) -> Event {
+    let KeyVersion { revision: mod_revision, create_revision, version, lease, .. } = *it;
+    let kv = KeyValue { key: key.clone(), value: it.value.clone(), mod_revision, create_revision, version, lease };
+    Event { r#type: if it.deleted { EventType::Delete } else { EventType::Put } as i32, kv: Some(kv), prev_kv: None }
+}
+
+fn has_author(version: &KeyVersion) -> bool {
+    version.unix_s != 0 || version.ended_lease != 0
+}
+
+fn time_of(version: &KeyVersion) -> Option<String> {
+    (version.unix_s != 0).then(|| Moment::of_unix_s(version.unix_s).to_seconds())
+}
+
+fn line(version: &KeyVersion) -> String {
+    let change = if version.deleted { "deleted".to_owned() } else { quote(&version.value) };
+    let end = if version.expired { "expired" } else { "was revoked" };
+    let author = [
+        time_of(version),
+        (version.ended_lease != 0).then(|| format!("lease {} {end}", lease_text(version.ended_lease))),
+        (!version.user.is_empty()).then(|| format!("by {}", escape(version.user.as_bytes()))),
+        (!version.address.is_empty()).then(|| format!("from {}", escape(version.address.as_bytes()))),
+    ];
+
+    let author = author.into_iter().flatten().collect::<Vec<_>>().join(", ");
+    let author = if author.is_empty() { author } else { format!(" ({author})") };
+    format!("revision {}: {change}{author}\n", version.revision)
+}
+
+fn author_json(version: &KeyVersion) -> Value {
+    let mut object = json!({
+        "revision": version.revision, "time": time_of(version), "user": escape(version.user.as_bytes()), "address": version.address,
+    });
+    if version.ended_lease != 0 {
+        object[if version.expired { "expired_lease" } else { "revoked_lease" }] =
+            lease_text(version.ended_lease).into();
+    }
+    object
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod about;
 pub(crate) mod accounts;
+pub(crate) mod activity;
 pub(crate) mod alarm;
 pub(crate) mod auth;
 pub(crate) mod backup;

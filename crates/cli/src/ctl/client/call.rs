@@ -8,7 +8,7 @@ use std::error::Error;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::method::Method;
-use quorate_proto::quoratepb::{BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
+use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
@@ -96,6 +96,11 @@ calls! {
     pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never;
     MomentQuestion => MomentAnswer: Status, UntilDeadline;
     BackupRequest => BackupResponse: Backup, UntilDeadline;
+    own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
+    own::KillRequest => own::KillResponse: Kill, Never;
+    own::LimitRequest => own::LimitResponse: Limit, Never;
+    own::UsageRequest => own::UsageResponse: Usage, UntilDeadline;
+    own::HistoryRequest => own::HistoryResponse: History, UntilDeadline;
 }
 
 /// Reads a status, and whether it says that the connection is no good any more.

@@ -151,5 +151,18 @@ pub(super) const TOP: Command<Action> =
         .flags(&[
             Flag::new("interval", Kind::Duration, "Time between two looks").or("2s"),
             Flag::new("once", Kind::Bool, "Look twice, print once and end"),
+            Flag::new(
+                "by",
+                Kind::Text,
+                "Show the heaviest keys, prefixes, users, addresses or clients instead of the members",
+            )
+            .offering(Hint::OneOf(&["keys", "prefixes", "users", "addresses", "clients"])),
+            Flag::new("last", Kind::Text, "With --by: the last minute, hour or day")
+                .or("minute")
+                .offering(Hint::OneOf(&["minute", "hour", "day"])),
+            Flag::new("sort", Kind::Text, "With --by: sort by calls, bytes or work")
+                .or("calls")
+                .offering(Hint::OneOf(&["calls", "bytes", "work"])),
+            Flag::new("rows", Kind::Uint, "With --by: the most rows; 0 for all").or("20"),
         ])
-        .lesson("PROGRAM top\nPROGRAM top --once\nPROGRAM top --interval=10s -w json");
+        .lesson("PROGRAM top\nPROGRAM top --by=clients\nPROGRAM top --by=prefixes --last=hour --sort=bytes --once");

@@ -124,8 +124,14 @@ pub(super) const COMPACTION: Command<Action> = Command {
 
 pub(super) const HISTORY: Command<Action> = leaf("history <key>", "Shows each value that a key had", &history::history)
     .group(KEY_VALUE)
-    .long("Shows each value that a key had, with its revision, since the last compaction.")
-    .lesson("PROGRAM history greeting\nPROGRAM history greeting -w json");
+    .long("Shows each value that a key had, with its revision and its author, since the last compaction.")
+    .flags(&[
+        BACKUP,
+        KEY_FILE,
+        ORDER_OF_BACKUP,
+        Flag::new("at", Kind::Text, "With --backup: the time or revision up to which it is read"),
+    ])
+    .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
 
 pub(super) const REVISION: Command<Action> =
     leaf("revision [options]", "Shows the revision of now or of a time", &revision::revision)

@@ -62,6 +62,9 @@ impl Namespace {
                 edit(method, message, |DeleteRangeRequest { key, range_end, .. }| self.range(key, range_end))
             }
             Method::Txn => edit(method, message, |txn| self.txn(txn)),
+            Method::History | Method::Browse | Method::Usage | Method::Activity | Method::Limit | Method::Kill => {
+                Err(Status::new(Code::Unimplemented, "quorate: a proxy with a namespace does not pass this call on"))
+            }
             _ => Ok(message),
         }
     }

@@ -226,15 +226,14 @@ impl World {
                 && self.process(member).status.leader == member as u64 + 1
             {
                 let term = self.process(member).status.term;
-                let expire = LeaseExpire { id: *id, term, renewals: *renewals };
+                let expire = LeaseExpire { id: *id, term, renewals: *renewals, unix_s: 0 };
                 self.planted += 1;
                 self.tell(
                     member,
                     Input::Propose(vec![Command {
                         id: 0,
                         operation: Some(Operation::LeaseExpire(expire)),
-                        caller: None,
-                        allowance: None,
+                        ..Command::default()
                     }]),
                 );
             }

@@ -32,7 +32,9 @@ impl World {
         process.next_command += 1;
         process.waiters.insert(id, call);
         let caller = self.calls[call].caller.clone();
-        let command = Command { id, operation: Some(operation), caller, allowance: None };
+        // The store does not read an author, so any bytes will do. Their lengths differ, and some commands have none.
+        let author = id.to_le_bytes()[..call % 4 * 2].to_vec().into();
+        let command = Command { id, operation: Some(operation), caller, allowance: None, author };
         if self.options.plant == Some(Plant::ProposeTwice) && self.random.below(50) == 0 {
             self.planted += 1;
             self.tell(member, Input::Propose(vec![command.clone()]));
@@ -160,7 +162,7 @@ pub(super) fn body_of(reply: ReplyBody) -> Result<Body, Error> {
         ReplyBody::Members(members) => {
             Body::Members(members.iter().map(|member| (member.id, member.is_learner)).collect())
         }
-        ReplyBody::Alarms(_) | ReplyBody::V2(_) | ReplyBody::Done => Body::Done,
+        ReplyBody::Alarms(_) | ReplyBody::V2(_) | ReplyBody::Limits(_) | ReplyBody::Done => Body::Done,
     })
 }
 

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::kv::encode::{put_varint, varint_length};
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::{Core, State, decode_key_value};
-use crate::storage::revlog::{Location, RECORD_OVERHEAD, SegmentSet};
+use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
 use prost::encoding::decode_varint;
 use quorate_proto::mvccpb::KeyValue;
@@ -97,7 +97,7 @@ impl RangeItems {
     }
 
     pub(super) fn push_stored(&mut self, view: &Arc<SegmentSet>, location: Location) {
-        self.note(location.length as usize - RECORD_OVERHEAD);
+        self.note(location.key_value_bytes());
         self.held_bytes += size_of::<Location>();
         match self.parts.last_mut() {
             Some(Part::Stored(set, locations)) if Arc::ptr_eq(set, view) => locations.push(location),

@@ -63,9 +63,9 @@ impl History {
         assert!(
             (version.main, version.sub) > (newest.main, newest.sub),
             "versions of a key come in revision order: {}.{} after {}.{}",
-            version.main,
+            { version.main },
             version.sub,
-            newest.main,
+            { newest.main },
             newest.sub,
         );
 

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 type Model = BTreeMap<Vec<u8>, Vec<Version>>;
 
 fn location(number: u32) -> Location {
-    Location { segment: number / 100, offset: number, length: 7 }
+    Location { segment: number / 100, offset: number, length: 7, author_bytes: 0 }
 }
 
 fn put(main: i64, sub: u32) -> Version {

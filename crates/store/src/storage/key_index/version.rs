@@ -1,13 +1,16 @@
 //! The metadata of one version of a key, and its encoding as an `mvccpb.KeyValue`. A deletion is a version whose
 //! `version` counter is 0.
 
-use crate::kv::encode::{TAG_KEY, put_bytes, put_int};
+use crate::kv::encode::{TAG_KEY, put_bytes, put_int, varint_length};
 use crate::kv::revision::Revision;
 use crate::storage::revlog::{LoadedEntry, Location};
 use bytes::BufMut;
 
 /// The metadata of one version of a key, which is available without reading the disk.
+///
+/// It is packed, so that a key's only version and the tag of its history take 56 bytes together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(Rust, packed(4))]
 pub struct Version {
     /// The revision that wrote this version (`mod_revision`).
     pub main: i64,
@@ -49,6 +52,18 @@ impl Version {
     /// Returns whether this version is a deletion (a tombstone).
     pub fn is_deletion(&self) -> bool {
         self.version == 0
+    }
+
+    /// Returns the bytes of the key and its value. The value's length follows from the record's, without a read.
+    pub(crate) fn stored_bytes(&self, key: &[u8]) -> u64 {
+        let field = |number: i64| if number == 0 { 0 } else { 1 + varint_length(number as u64) };
+        let numbers: usize = [self.create_revision, self.main, self.version, self.lease].map(field).iter().sum();
+        let value_field = self.location.key_value_bytes().saturating_sub(numbers + field(key.len() as i64) + key.len());
+
+        // The value's field consists of a tag, the length as a varint, and the value.
+        let mut lengths = (2..=6).filter_map(|head| value_field.checked_sub(head));
+        let value = lengths.find(|&length| field(length as i64) + length == value_field).unwrap_or(0);
+        (key.len() + value) as u64
     }
 
     /// Appends this version to `out` as an encoded `mvccpb.KeyValue`. For a deletion, only the key is encoded.

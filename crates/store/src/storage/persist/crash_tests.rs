@@ -105,7 +105,12 @@ impl MiniStore {
                 fields.value = self.hostile.value(vec![random.next_u64() as u8; random.below(200) as usize]);
             }
             let revision = Revision { main: self.revision, sub: sub.into() };
-            let location = self.log.append(revision, deletion, &fields.encode_to_vec())?;
+            let location = self.log.append(
+                revision,
+                deletion,
+                &fields.encode_to_vec(),
+                &b"author"[..revision.main as usize % 7],
+            )?;
             let main = self.revision;
             let version = Version { main, sub, create_revision, version, lease: 0, location };
             self.index.append(&key, version);

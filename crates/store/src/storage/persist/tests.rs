@@ -38,7 +38,7 @@ fn append_value(log: &mut RevLog, main: i64, value_bytes: usize) {
         value: vec![main as u8; value_bytes].into(),
         lease: 0,
     };
-    log.append(Revision { main, sub: 0 }, false, &fields.encode_to_vec()).unwrap();
+    log.append(Revision { main, sub: 0 }, false, &fields.encode_to_vec(), &[]).unwrap();
 }
 
 /// A store with a checkpoint over some segments, the last of which may still grow.
@@ -116,9 +116,9 @@ fn formats_are_pinned_byte_for_byte() {
     let mut log = RevLog::open(shared(&disk), &home.folder(), config, &[], &mut |_| {}).unwrap();
     let put =
         KeyValue { key: "k".into(), create_revision: 2, mod_revision: 2, version: 1, value: "v".into(), lease: 3 };
-    let location = log.append(Revision { main: 2, sub: 0 }, false, &put.encode_to_vec()).unwrap();
+    let location = log.append(Revision { main: 2, sub: 0 }, false, &put.encode_to_vec(), &[]).unwrap();
     let deleted = KeyValue { key: "k".into(), ..KeyValue::default() };
-    log.append(Revision { main: 3, sub: 1 }, true, &deleted.encode_to_vec()).unwrap();
+    log.append(Revision { main: 3, sub: 1 }, true, &deleted.encode_to_vec(), &[]).unwrap();
     log.mark_dead(location);
     let checkpoint = Checkpoint { applied_index: 5, segments: log.sync().unwrap(), ..Checkpoint::default() };
     home.write_checkpoint(&checkpoint).unwrap();

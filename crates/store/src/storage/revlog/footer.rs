@@ -6,11 +6,12 @@
 //!
 //! ```text
 //! entry:   shared·2 + deletion varint | suffix length varint | suffix | main - previous main varint | sub varint
-//!          | record length varint | of a put: zigzag(main - create) varint | version varint | lease varint
+//!          | with an author: 0, author bytes u8 | record length varint
+//!          | of a put: zigzag(main - create) varint | version varint | lease varint
 //! trailer: footer offset u32 | footer length u32 | entries u32 | footer crc32c u32 | "QIDX" | trailer crc32c u32
 //! ```
 
-use super::record::{KeyFields, Reader};
+use super::record::{KeyFields, Location, Reader};
 use crate::kv::encode::{put_varint, u32_at};
 use crate::kv::revision::Revision;
 use std::iter;
@@ -30,7 +31,14 @@ pub(crate) struct FooterBuilder {
 }
 
 impl FooterBuilder {
-    pub(crate) fn push(&mut self, revision: Revision, deletion: bool, fields: &KeyFields<'_>, length: u32) {
+    pub(crate) fn push(
+        &mut self,
+        revision: Revision,
+        deletion: bool,
+        fields: &KeyFields<'_>,
+        length: u32,
+        author_bytes: u8,
+    ) {
         let shared = iter::zip(&self.last_key, fields.key).take_while(|(a, b)| a == b).count();
         let suffix = &fields.key[shared..];
         let bytes = &mut self.bytes;
@@ -39,6 +47,10 @@ impl FooterBuilder {
         bytes.extend_from_slice(suffix);
         put_varint(bytes, revision.main.wrapping_sub(self.last_main) as u64);
         put_varint(bytes, revision.sub as u64);
+        if author_bytes > 0 {
+            // No record has the length 0, so that value can announce the author.
+            bytes.extend_from_slice(&[0, author_bytes]);
+        }
         put_varint(bytes, length.into());
         if !deletion {
             put_varint(bytes, zigzag(revision.main.wrapping_sub(fields.create_revision)));
@@ -110,6 +122,14 @@ pub(crate) struct FooterEntry<'a> {
     pub(crate) deletion: bool,
     pub(crate) offset: u32,
     pub(crate) length: u32,
+    pub(crate) author_bytes: u8,
+}
+
+impl FooterEntry<'_> {
+    /// Returns the location of the entry's record, given the id of its segment.
+    pub(crate) fn location(&self, segment: u32) -> Location {
+        Location { segment, offset: self.offset, length: self.length, author_bytes: self.author_bytes }
+    }
 }
 
 /// A position in a footer. It can be kept between steps, and needs no allocation per entry.
@@ -147,7 +167,11 @@ impl FooterCursor {
         let suffix = reader.take(suffix_length)?;
         let main = self.main.checked_add_unsigned(reader.varint()?)?;
         let sub = u32::try_from(reader.varint()?).ok()?;
-        let length = u32::try_from(reader.varint()?).ok()?;
+        let (author_bytes, length) = match reader.varint()? {
+            0 => (reader.u8()?, reader.varint()?),
+            length => (0, length),
+        };
+        let length = u32::try_from(length).ok()?;
         let (mut create_revision, mut version, mut lease) = (0, 0, 0);
         if !deletion {
             create_revision = main.wrapping_sub(unzigzag(reader.varint()?));
@@ -163,7 +187,14 @@ impl FooterCursor {
         self.key.truncate(shared);
         self.key.extend_from_slice(suffix);
         let fields = KeyFields { key: &self.key, create_revision, version, lease };
-        Some(FooterEntry { fields, revision: Revision { main, sub: sub.into() }, deletion, offset, length })
+        Some(FooterEntry {
+            fields,
+            revision: Revision { main, sub: sub.into() },
+            deletion,
+            offset,
+            length,
+            author_bytes,
+        })
     }
 }
 

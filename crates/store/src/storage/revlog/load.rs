@@ -147,7 +147,12 @@ impl Opening {
             let record = record?;
             span.push(record.parts.revision.main, record.offset);
             let fields = summary.push(&segment, &record)?;
-            let location = Location { segment: segment.id(), offset: record.offset, length: record.bytes.len() as u32 };
+            let location = Location {
+                segment: segment.id(),
+                offset: record.offset,
+                length: record.bytes.len() as u32,
+                author_bytes: record.parts.author_bytes(),
+            };
             self.visit(&segment, record.parts.revision, location, &fields, &mut dead, visit)?;
         }
 
@@ -178,7 +183,7 @@ impl Opening {
         while !cursor.is_at_end(&footer.entries) {
             let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
             span.push(entry.revision.main, entry.offset);
-            let location = Location { segment: segment.id(), offset: entry.offset, length: entry.length };
+            let location = entry.location(segment.id());
             self.visit(segment, entry.revision, location, &entry.fields, dead, visit)?;
             count += 1;
         }
@@ -296,7 +301,13 @@ impl Summary {
         let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
             return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));
         };
-        self.footer.push(record.parts.revision, record.parts.deletion, &fields, record.bytes.len() as u32);
+        self.footer.push(
+            record.parts.revision,
+            record.parts.deletion,
+            &fields,
+            record.bytes.len() as u32,
+            record.parts.author_bytes(),
+        );
         self.contents.push(record.bytes);
         Ok(fields)
     }

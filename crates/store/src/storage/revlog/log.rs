@@ -7,7 +7,7 @@
 use super::dead::DeadRecords;
 use super::footer::FooterBuilder;
 use super::load::{Opening, open_broken};
-use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, encode, key_fields};
+use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
 use super::rewrite::Rewriting;
 use super::segment::{Segment, is_segment_name, segment_id, segment_path};
 use super::sizes::Sizes;
@@ -196,9 +196,16 @@ impl RevLog {
 
     /// Appends a record and returns its location. The record is readable at once, and durable after the next sync.
     ///
-    /// Panics unless the revision is above all others and the payload is an encoded `mvccpb.KeyValue`.
-    pub fn append(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<Location, DiskError> {
-        self.guarded(|log| log.append_record(revision, deletion, key_value))
+    /// Panics unless the revision is above all others, the payload is an encoded `mvccpb.KeyValue`, and the author, which may be
+    /// empty, has at most [`super::AUTHOR_BYTES_MAX`].
+    pub fn append(
+        &mut self,
+        revision: Revision,
+        deletion: bool,
+        key_value: &[u8],
+        author: &[u8],
+    ) -> Result<Location, DiskError> {
+        self.guarded(|log| log.append_record(revision, deletion, key_value, author))
     }
 
     /// Makes all records durable and returns the segments that a checkpoint must list. See [`Syncing::finish`].
@@ -348,10 +355,17 @@ impl RevLog {
         Segment::create(&*self.disk, &self.folder, id)
     }
 
-    fn append_record(&mut self, revision: Revision, deletion: bool, key_value: &[u8]) -> Result<Location, DiskError> {
+    fn append_record(
+        &mut self,
+        revision: Revision,
+        deletion: bool,
+        key_value: &[u8],
+        author: &[u8],
+    ) -> Result<Location, DiskError> {
         assert!(revision > self.last, "revision {revision:?} comes after {:?}", self.last);
         let fields = key_fields(deletion, key_value).expect("a payload is an encoded mvccpb.KeyValue");
-        let length = (RECORD_OVERHEAD + key_value.len()) as u64;
+        let author_bytes = author_bytes(author);
+        let length = (RECORD_OVERHEAD + usize::from(author_bytes) + key_value.len()) as u64;
 
         let is_full = self.active.as_ref().is_some_and(|active| {
             active.segment.record_bytes() > 0
@@ -369,14 +383,14 @@ impl RevLog {
 
         let active = self.active.as_mut().expect("an active segment was made above");
         let (offset, length) =
-            active.segment.append(revision.main, |buffer| encode(buffer, revision, deletion, key_value));
-        active.footer.push(revision, deletion, &fields, length);
+            active.segment.append(revision.main, |buffer| encode(buffer, revision, deletion, key_value, author));
+        active.footer.push(revision, deletion, &fields, length, author_bytes);
         self.last = revision;
 
         if active.segment.buffered() >= self.config.buffer_bytes {
             active.segment.flush()?;
         }
-        Ok(Location { segment: active.segment.id(), offset, length })
+        Ok(Location { segment: active.segment.id(), offset, length, author_bytes })
     }
 
     /// Seals the active segment. The next record starts a new segment.

@@ -29,7 +29,7 @@ mod view;
 mod tests;
 
 pub use log::{RevLog, RevLogConfig};
-pub use record::{LoadedEntry, Location, RECORD_OVERHEAD, Record};
+pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
 pub use syncing::Syncing;
 pub use view::SegmentSet;

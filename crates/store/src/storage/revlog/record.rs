@@ -2,10 +2,11 @@
 //! the bytes that `encode` writes.
 //!
 //! ```text
-//! crc32c u32 | body length u32 | flags u8 | main u64 | sub u32 | payload
+//! crc32c u32 | body length u32 | flags u8 | main u64 | sub u32 | [author length u8 | author] | payload
 //! ```
-//! Numbers are little endian. The checksum covers all bytes after it, the body begins with the flags, and flag bit 0
-//! marks a deletion. The fields before the payload have a fixed size, so the payload's length follows from a location.
+//! Numbers are little endian. The checksum covers all bytes after it, and the body begins with the flags. Flag bit 0
+//! marks a deletion, and bit 1 a record with an author. A location holds the sizes of both parts, so the length of a reply
+//! is known before its records are read.
 
 use crate::kv::encode::{u32_at, u64_at};
 use crate::kv::revision::Revision;
@@ -15,9 +16,12 @@ use std::ops::Range;
 
 /// Size of a record's frame, which consists of the checksum and the body length.
 pub(crate) const FRAME_BYTES: usize = 8;
-/// Number of bytes that a record has in addition to its payload.
+/// Number of bytes that a record has in addition to its payload and its author.
 pub const RECORD_OVERHEAD: usize = FRAME_BYTES + 13;
 const FLAG_DELETION: u8 = 1;
+const FLAG_AUTHOR: u8 = 2;
+/// Maximum length of an encoded author. Together with its length it fits [`Location::author_bytes`].
+pub const AUTHOR_BYTES_MAX: usize = 254;
 /// Maximum length of a record. It keeps offsets within a segment below 2^32, with room for the segment's header.
 const RECORD_BYTES_MAX: usize = (u32::MAX - 1024) as usize;
 
@@ -30,6 +34,15 @@ pub struct Location {
     pub offset: u32,
     /// Length of the record in bytes, including its frame.
     pub length: u32,
+    /// The part of `length` that the author and its length take; 0 for a record without an author.
+    pub author_bytes: u8,
+}
+
+impl Location {
+    /// Returns the length of the record's encoded key-value.
+    pub fn key_value_bytes(self) -> usize {
+        (self.length as usize).saturating_sub(RECORD_OVERHEAD + usize::from(self.author_bytes))
+    }
 }
 
 /// A record that was read from the log and passed its checksum.
@@ -41,13 +54,15 @@ pub struct Record {
     pub deletion: bool,
     /// The encoded `mvccpb.KeyValue`. For a deletion it holds only the key.
     pub key_value: Bytes,
+    /// The encoded `quoratepb.Author`; empty if it is unknown.
+    pub author: Bytes,
 }
 
 impl Record {
     /// Returns the record's bytes as they are stored in a segment.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(RECORD_OVERHEAD + self.key_value.len());
-        encode(&mut bytes, self.revision, self.deletion, &self.key_value);
+        encode(&mut bytes, self.revision, self.deletion, &self.key_value, &self.author);
         bytes.into()
     }
 }
@@ -78,12 +93,23 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
+    /// Returns the value for [`Location::author_bytes`].
+    pub(crate) fn author_bytes(&self) -> u8 {
+        (self.payload.start - RECORD_OVERHEAD) as u8
+    }
+
+    /// Returns the range of the encoded author, which is empty if there is none.
+    pub(crate) fn author(&self) -> Range<usize> {
+        self.payload.start.min(RECORD_OVERHEAD + 1)..self.payload.start
+    }
+
     /// Returns the record with a copy of its payload, so that it does not keep a larger buffer alive.
     pub(crate) fn to_record(&self, bytes: &[u8]) -> Record {
         Record {
             revision: self.revision,
             deletion: self.deletion,
             key_value: Bytes::copy_from_slice(&bytes[self.payload.clone()]),
+            author: Bytes::copy_from_slice(&bytes[self.author()]),
         }
     }
 }
@@ -97,14 +123,24 @@ pub(crate) struct KeyFields<'a> {
     pub(crate) lease: i64,
 }
 
+/// Returns the value for [`Location::author_bytes`] of a record with this author. Panics if the author is too long.
+pub(crate) fn author_bytes(author: &[u8]) -> u8 {
+    assert!(author.len() <= AUTHOR_BYTES_MAX, "an author of {} bytes fits no record", author.len());
+    if author.is_empty() { 0 } else { author.len() as u8 + 1 }
+}
+
 /// Appends a record to a buffer and returns its length. Panics if the payload is too long for a segment.
-pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, key_value: &[u8]) -> u32 {
+pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, key_value: &[u8], author: &[u8]) -> u32 {
     let start = buffer.len();
     buffer.extend_from_slice(&[0; FRAME_BYTES]);
-    buffer.push(if deletion { FLAG_DELETION } else { 0 });
+    buffer.push(if deletion { FLAG_DELETION } else { 0 } | if author.is_empty() { 0 } else { FLAG_AUTHOR });
     let sub = u32::try_from(revision.sub).expect("a transaction has fewer than 2^32 changes");
     buffer.extend_from_slice(&revision.main.to_le_bytes());
     buffer.extend_from_slice(&sub.to_le_bytes());
+    if !author.is_empty() {
+        buffer.push(author_bytes(author) - 1);
+        buffer.extend_from_slice(author);
+    }
     buffer.extend_from_slice(key_value);
 
     // Fill in the frame. The checksum comes last, because it covers the length.
@@ -135,21 +171,31 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, String> {
     if found != expected {
         return Err(format!("a record with checksum {found:08x}, expected {expected:08x}"));
     }
-    parts_of(bytes).ok_or_else(|| {
-        format!("a record with flags {:02x}, of which only {FLAG_DELETION:02x} is known", bytes[FRAME_BYTES])
-    })
+    parts_of(bytes)
+        .ok_or_else(|| format!("a record whose flags, {:02x}, are unknown or do not fit it", bytes[FRAME_BYTES]))
+}
+
+/// Returns the offset of the payload in the record at the start of `bytes`. Returns `None` if the record is too short or has
+/// unknown flags.
+pub(crate) fn payload_start(bytes: &[u8]) -> Option<usize> {
+    let start = match *bytes.get(FRAME_BYTES)? & !FLAG_DELETION {
+        0 => RECORD_OVERHEAD,
+        FLAG_AUTHOR => {
+            let length = usize::from(*bytes.get(RECORD_OVERHEAD)?);
+            (1..=AUTHOR_BYTES_MAX).contains(&length).then_some(RECORD_OVERHEAD + 1 + length)?
+        }
+        _ => return None,
+    };
+    (start <= bytes.len()).then_some(start)
 }
 
 /// Decodes a record without verifying its checksum. Returns `None` if it is too short or has unknown flags.
 pub(crate) fn parts_of(bytes: &[u8]) -> Option<Parts> {
-    let flags = *bytes.get(FRAME_BYTES)?;
-    if flags & !FLAG_DELETION != 0 || bytes.len() < RECORD_OVERHEAD {
-        return None;
-    }
+    let start = payload_start(bytes)?;
     Some(Parts {
         revision: Revision { main: u64_at(bytes, 9) as i64, sub: u32_at(bytes, 17).into() },
-        deletion: flags & FLAG_DELETION != 0,
-        payload: RECORD_OVERHEAD..bytes.len(),
+        deletion: bytes[FRAME_BYTES] & FLAG_DELETION != 0,
+        payload: start..bytes.len(),
     })
 }
 

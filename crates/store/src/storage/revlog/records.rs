@@ -7,7 +7,7 @@
 use super::dead::DeadRecords;
 use super::footer::FooterCursor;
 use super::load::read_footer;
-use super::record::{RECORD_OVERHEAD, Record};
+use super::record::Record;
 use super::scan::Blocks;
 use super::segment::{HEADER_BYTES, Segment};
 use super::view::SegmentSet;
@@ -92,7 +92,7 @@ impl Records {
                         return Err(part.segment.corrupt(footer.records_end.into(), "a footer that cannot be read"));
                     };
                     let (revision, deletion) = (entry.revision, entry.deletion);
-                    let key_value_bytes = (entry.length as usize).saturating_sub(RECORD_OVERHEAD);
+                    let key_value_bytes = entry.location(part.segment.id()).key_value_bytes();
                     if part.dead.next_if_eq(&entry.offset).is_none() {
                         each(RecordLength { revision, deletion, key_value_bytes });
                     }

@@ -104,7 +104,7 @@ impl Rewriting {
         let copies = &self.copies[start..end];
         let found = copies.binary_search_by_key(&from.offset, |copied| copied.from_offset).ok()?;
         let Copied { to_segment, to_offset, .. } = copies[found];
-        Some(Location { segment: to_segment, offset: to_offset, length: from.length })
+        Some(Location { segment: to_segment, offset: to_offset, ..from })
     }
 
     /// Returns whether the outputs have replaced the sources in the log.
@@ -273,7 +273,7 @@ impl RevLog {
                     .next(entries)
                     .ok_or_else(|| source.corrupt(end, "a footer that does not fit the segment"))?;
                 budget = budget.saturating_sub(ENTRY_COST_BYTES);
-                let from = Location { segment: source.id(), offset: entry.offset, length: entry.length };
+                let from = entry.location(source.id());
                 if !alive(entry.fields.key, entry.revision, from) {
                     continue;
                 }
@@ -290,7 +290,7 @@ impl RevLog {
                 }
 
                 let output = rewriting.outputs.last_mut().expect("an output was begun");
-                output.footer.push(entry.revision, entry.deletion, &entry.fields, entry.length);
+                output.footer.push(entry.revision, entry.deletion, &entry.fields, entry.length, entry.author_bytes);
                 rewriting.copies.push(Copied {
                     from_offset: from.offset,
                     to_segment: output.segment.id(),
@@ -409,13 +409,9 @@ impl RevLog {
             }
             let Copied { from_offset, to_segment, to_offset } = copies[*position];
             *position += 1;
-            let from = Location { segment: sources[*source].id(), offset: from_offset, length: entry.length };
-            let to = Location { segment: to_segment, offset: to_offset, length: entry.length };
-            assert_eq!(
-                (output.segment.id(), entry.offset),
-                (to_segment, to_offset),
-                "a copy lies where it was planned"
-            );
+            let to = entry.location(output.segment.id());
+            let from = Location { segment: sources[*source].id(), offset: from_offset, ..to };
+            assert_eq!((to.segment, to.offset), (to_segment, to_offset), "a copy lies where it was planned");
 
             if alive(entry.fields.key, entry.revision, from) {
                 moved(entry.fields.key, entry.revision, from, to);

@@ -11,7 +11,7 @@
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::record::{
-    FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of,
+    FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of, payload_start,
 };
 use super::segment::{HEADER_BYTES, segment_path};
 use crate::error::DiskError;
@@ -35,7 +35,7 @@ const RECORD_BYTES_EXPECTED: usize = 2 << 20;
 /// One item found in a segment.
 pub(crate) enum Salvaged<'a> {
     /// An intact record.
-    Record { revision: Revision, deletion: bool, fields: KeyFields<'a>, key_value: &'a [u8] },
+    Record { revision: Revision, deletion: bool, fields: KeyFields<'a>, key_value: &'a [u8], author: &'a [u8] },
     /// A record whose value is lost. Its other fields come from the footer or, unverified, from the damaged record.
     Lost { revision: Revision, deletion: bool, fields: KeyFields<'a> },
     /// Bytes from which no record can be recovered.
@@ -135,8 +135,9 @@ impl<'a> Pass<'a> {
             let found = self.record_at(entry.offset as usize).filter(|(parts, _)| parts.revision == revision);
             self.last = revision;
             (self.tell)(match found {
-                Some((Parts { payload, .. }, record)) => {
-                    Salvaged::Record { revision, deletion, fields: entry.fields, key_value: &record[payload] }
+                Some((parts, record)) => {
+                    let (author, key_value) = (&record[parts.author()], &record[parts.payload]);
+                    Salvaged::Record { revision, deletion, fields: entry.fields, key_value, author }
                 }
                 None => Salvaged::Lost { revision, deletion, fields: entry.fields },
             })?;
@@ -156,17 +157,19 @@ impl<'a> Pass<'a> {
                 return Ok(());
             }
 
-            if let Some((Parts { revision, deletion, payload }, record)) = self.record_at(position) {
-                let key_value = &record[payload];
+            if let Some((parts, record)) = self.record_at(position) {
+                let Parts { revision, deletion, .. } = parts;
+                let (author, key_value) = (&record[parts.author()], &record[parts.payload.clone()]);
                 let fields = key_fields(deletion, key_value).expect("looked at");
-                expected.push(revision, deletion, &fields, record.len() as u32);
+                expected.push(revision, deletion, &fields, record.len() as u32, parts.author_bytes());
                 self.last = revision;
                 if !self.is_dead(position) {
-                    (self.tell)(Salvaged::Record { revision, deletion, fields, key_value })?;
+                    (self.tell)(Salvaged::Record { revision, deletion, fields, key_value, author })?;
                 }
                 position += record.len();
-            } else if let Some((revision, deletion, fields, length)) = self.remainder_at(position, BROKEN_MAX) {
-                expected.push(revision, deletion, &fields, length as u32);
+            } else if let Some((parts, fields)) = self.remainder_at(position, BROKEN_MAX) {
+                let (revision, deletion, length) = (parts.revision, parts.deletion, parts.payload.end);
+                expected.push(revision, deletion, &fields, length as u32, parts.author_bytes());
                 self.last = revision;
                 if !self.is_dead(position) {
                     (self.tell)(Salvaged::Lost { revision, deletion, fields })?;
@@ -215,7 +218,7 @@ impl<'a> Pass<'a> {
             let body = &self.bytes[offset + FRAME_BYTES..*end];
             crc32c::crc32c_append(crc32c::crc32c(&(body.len() as u32).to_le_bytes()), body) == checksum
         };
-        head_at(self.bytes, offset + RECORD_OVERHEAD)?.ends.into_iter().find(is_proven)
+        head_at(self.bytes, offset)?.ends.into_iter().find(is_proven)
     }
 
     /// Returns the end of a damaged record according to its frame, if an intact record starts there.
@@ -225,29 +228,29 @@ impl<'a> Pass<'a> {
         self.record_at(end).map(|_| end)
     }
 
-    /// Returns the revision, deletion flag, key fields and length of a damaged record, if they are plausible. They
+    /// Returns the parts and the key fields of a damaged record, if they are plausible. They
     /// often are, because most damage hits the value, which is the longest part. The record must end at the next record
     /// or at the end of the data. Up to `more` of the following records may be damaged in the same way.
-    fn remainder_at(&self, offset: usize, more: usize) -> Option<(Revision, bool, KeyFields<'a>, usize)> {
+    fn remainder_at(&self, offset: usize, more: usize) -> Option<(Parts, KeyFields<'a>)> {
         let record = self.framed_at(offset)?;
-        let Parts { revision, deletion, payload } = parts_of(record)?;
-        let fields = key_fields(deletion, &record[payload])?;
+        let parts @ Parts { revision, deletion, .. } = parts_of(record)?;
+        let fields = key_fields(deletion, &record[parts.payload.clone()])?;
         let is_likely = revision > self.last && revision.main <= self.newest && !fields.key.is_empty();
         let end = offset + record.len();
 
         // Check the frame against the payload. A wrong length could point into a value, and a wrong revision could
         // belong to another key's record.
-        let head = head_at(self.bytes, offset + RECORD_OVERHEAD)?;
+        let head = head_at(self.bytes, offset)?;
         if !head.ends.contains(&end) || (!deletion && head.mod_revision != revision.main) {
             return None;
         }
 
         let next = || {
             let whole = self.record_at(end).map(|(next, _)| next.revision);
-            whole.or_else(|| self.remainder_at(end, more.checked_sub(1)?).map(|(next, ..)| next))
+            whole.or_else(|| self.remainder_at(end, more.checked_sub(1)?).map(|(next, _)| next.revision))
         };
         let is_bounded = is_likely && (end == self.bytes.len() || next().is_some_and(|next| next > revision));
-        is_bounded.then_some((revision, deletion, fields, record.len()))
+        is_bounded.then_some((parts, fields))
     }
 
     /// Returns the bytes of the record at `offset` according to its frame, or `None` if some are missing.
@@ -281,11 +284,12 @@ struct Head {
     ends: [usize; 2],
 }
 
-/// Parses the payload at `start`. Its protobuf fields are in the order of their numbers, and each is optional. Returns
+/// Parses the payload of the record at `offset`. Its protobuf fields are in the order of their numbers, and each is optional. Returns
 /// `None` if the payload is malformed or truncated.
-fn head_at(bytes: &[u8], start: usize) -> Option<Head> {
+fn head_at(bytes: &[u8], offset: usize) -> Option<Head> {
     const MOD_REVISION: u8 = 0x18;
     const LEASE: u8 = 0x30;
+    let start = offset + payload_start(bytes.get(offset..)?)?;
     bytes.get(start)?;
     let mut reader = Reader { bytes, position: start };
     let mut mod_revision = 0;

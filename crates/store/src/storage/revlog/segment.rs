@@ -361,8 +361,9 @@ impl Segment {
     pub(crate) fn read_record(&self, location: Location) -> Result<Record, DiskError> {
         let bytes = self.read(location.offset.into(), location.length as usize)?;
         let parts = decode(&bytes).map_err(|what| self.corrupt(location.offset.into(), what))?;
-        let key_value = Bytes::from(bytes).slice(parts.payload);
-        Ok(Record { revision: parts.revision, deletion: parts.deletion, key_value })
+        let mut key_value = Bytes::from(bytes);
+        let author = key_value.split_to(parts.payload.start).slice(parts.author());
+        Ok(Record { revision: parts.revision, deletion: parts.deletion, key_value, author })
     }
 
     /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.

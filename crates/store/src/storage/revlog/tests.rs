@@ -2,7 +2,7 @@
 
 use super::footer::{FooterBuilder, FooterCursor, FooterEntry};
 use super::record::KeyFields;
-use super::{Location, Record, RevLog, RevLogConfig, SegmentSet};
+use super::{AUTHOR_BYTES_MAX, Location, Record, RevLog, RevLogConfig, SegmentSet};
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
@@ -76,8 +76,10 @@ impl Harness {
         let fields =
             if deletion { KeyValue { key, ..KeyValue::default() } } else { put(key, self.head.main, value, random) };
         let key_value = fields.encode_to_vec();
-        let location = self.log.append(self.head, deletion, &key_value).unwrap();
-        let record = Record { revision: self.head, deletion, key_value: key_value.into() };
+        let author = vec![b'a'; [0, 1, 17, 0, AUTHOR_BYTES_MAX, 17, 0][self.head.main as usize % 7]];
+        let location = self.log.append(self.head, deletion, &key_value, &author).unwrap();
+        assert_eq!(location.key_value_bytes(), key_value.len());
+        let record = Record { revision: self.head, deletion, key_value: key_value.into(), author: author.into() };
         self.written.push(Written { record, fields, location, is_alive: true });
     }
 
@@ -570,12 +572,12 @@ fn a_location_in_no_segment_is_an_error() {
     let (harness, _) = damaged_harness();
     let view = harness.log.view();
     for location in [
-        Location { segment: 99, offset: 16, length: 40 },
-        Location { segment: 1, offset: 16, length: u32::MAX },
-        Location { segment: 1, offset: u32::MAX, length: 40 },
-        Location { segment: 1, offset: 16, length: 3 },
-        Location { segment: 1, offset: 17, length: 40 },
-        Location { segment: 1, offset: 0, length: 0 },
+        Location { segment: 99, offset: 16, length: 40, author_bytes: 0 },
+        Location { segment: 1, offset: 16, length: u32::MAX, author_bytes: 0 },
+        Location { segment: 1, offset: u32::MAX, length: 40, author_bytes: 0 },
+        Location { segment: 1, offset: 16, length: 3, author_bytes: 0 },
+        Location { segment: 1, offset: 17, length: 40, author_bytes: 0 },
+        Location { segment: 1, offset: 0, length: 0, author_bytes: 0 },
     ] {
         assert!(matches!(view.read(location), Err(DiskError::Corrupt { .. })), "{location:?}");
     }
@@ -592,7 +594,7 @@ fn nothing_is_written_after_the_disk_failed_and_everything_stays_readable() {
         let mut has_failed = false;
         while !has_failed {
             harness.head.main += 1;
-            match harness.log.append(harness.head, false, &key_value) {
+            match harness.log.append(harness.head, false, &key_value, &[]) {
                 Ok(location) => appended.push(location),
                 Err(_) => has_failed = true,
             }
@@ -602,7 +604,7 @@ fn nothing_is_written_after_the_disk_failed_and_everything_stays_readable() {
         }
         let operations = harness.disk.operations();
         harness.head.main += 1;
-        assert!(harness.log.append(harness.head, false, &key_value).is_err());
+        assert!(harness.log.append(harness.head, false, &key_value, &[]).is_err());
         assert!(harness.log.sync().is_err() && harness.log.checkpointed().is_err());
         assert!(harness.log.rewrite_step(100, &mut |_, _, _| true, &mut |_, _, _, _| {}).is_err());
         assert_eq!(harness.disk.operations(), operations);
@@ -617,7 +619,7 @@ fn revisions_must_rise() {
     let mut harness = Harness::new(small_config(), 8);
     harness.append_value(1);
     let head = harness.head;
-    let _ = harness.log.append(head, true, &[]);
+    let _ = harness.log.append(head, true, &[], &[]);
 }
 
 #[test]
@@ -640,14 +642,21 @@ fn footer_entries_come_back_as_they_were_written() {
         let length = 21 + random.below(1_000) as u32;
         let revision = Revision { main, sub: position.into() };
         let fields = KeyFields { key: &key, create_revision, version, lease };
-        builder.push(revision, deletion, &fields, length);
+        builder.push(revision, deletion, &fields, length, (length % 3) as u8);
         expected.push((key, create_revision, version, lease, revision, deletion, offset, length));
         offset += length;
     }
     let mut cursor = FooterCursor::new(16);
     for (key, create_revision, version, lease, revision, deletion, offset, length) in &expected {
         let fields = KeyFields { key, create_revision: *create_revision, version: *version, lease: *lease };
-        let entry = FooterEntry { fields, revision: *revision, deletion: *deletion, offset: *offset, length: *length };
+        let entry = FooterEntry {
+            fields,
+            revision: *revision,
+            deletion: *deletion,
+            offset: *offset,
+            length: *length,
+            author_bytes: (length % 3) as u8,
+        };
         assert_eq!(cursor.next(builder.entries()), Some(entry), "seed {seed}");
     }
     assert!(cursor.is_at_end(builder.entries()));

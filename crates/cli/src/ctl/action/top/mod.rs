@@ -11,6 +11,7 @@ mod page;
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use super::activity::heaviest::{Heaviest, Question};
 use super::interrupt::Interrupt;
 use crate::ctl::client::Client;
 use crate::ctl::failure::{self, Failure};
@@ -68,10 +69,19 @@ pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
         Format::Json => true,
         _ => return Err(Failure::new(failure::FEATURE, "top prints the forms simple and json only")),
     };
+    let question = Question::read(&run, as_json)?;
     let mut interrupt = Interrupt::listen()?;
     let mut client = Client::new(&settings).await?;
     let screen = (!as_json && !once && std::io::stdout().is_terminal()).then(Screen::enter).transpose()?;
     let mut keys = screen.as_ref().and_then(|_| Keys::listen());
+    if let Some(question) = question {
+        return tokio::select! {
+            shown = show_heaviest(question.asked_of(client), screen.is_some(), (!once).then_some(interval)) => shown,
+            () = interrupt.wait() => Ok(()),
+            () = Keys::quit(&mut keys) => Ok(()),
+        };
+    }
+
     let in_colour = screen.is_some() && std::env::var_os("NO_COLOR").is_none_or(|text| text.is_empty());
     // Rates need two looks.
     let mut before = if once { Some(Look::take(&mut client, interval).await?) } else { None };
@@ -101,5 +111,25 @@ pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
             return Ok(());
         }
         before = Some(look);
+    }
+}
+
+/// Shows a ranking at each interval, or once if there is none.
+async fn show_heaviest(mut heaviest: Heaviest, is_on_screen: bool, interval: Option<Duration>) -> Result<(), Failure> {
+    loop {
+        let (page, whole) = heaviest.page().await?;
+        let Some(interval) = interval else { return write_out(page.as_bytes()).and(whole) };
+
+        let missing = whole.err().map(|failure| failure.message + "\n").unwrap_or_default();
+        if is_on_screen {
+            // A line that wraps would push the heading off the screen.
+            let fitted =
+                |line: &str| line.chars().take(width().unwrap_or(usize::MAX)).chain(['\n']).collect::<String>();
+            Screen::draw(&(missing + &page).lines().map(fitted).collect::<String>())?;
+        } else {
+            eprint!("{missing}");
+            write_out(page.as_bytes())?;
+        }
+        tokio::time::sleep(interval).await;
     }
 }

@@ -89,6 +89,7 @@ function showCluster() {
     ["Revision", count(revision)],
     ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
     ["Leases", count(highest(({ last }) => last.metrics.sums.quorate_leases || 0))],
+    ["Backup", backupState((known.find(({ member }) => member.ID === leader) ?? known[0]).last.metrics)],
     ["Cluster ID", element("code", {}, hex(known[0].status.header.cluster_id))],
   ]);
 
@@ -129,7 +130,9 @@ function showCluster() {
   else showState("healthy", "good");
 
   if (watch?.base !== undefined && failing.has(watch.base)) watch.connection?.abort();
+  if (place.view === "cluster") showEvents();
   if (place.view === "leases") showLeases();
+  if (place.view === "clients") refreshClients();
   if (place.view === "services") refreshServices();
   if (place.view !== "keys") return;
   if (listing?.hasFailed) browse();

@@ -69,6 +69,22 @@ function duration(seconds) {
 const clock = date => date.toLocaleTimeString("en-GB");
 
 /**
+ * Returns a time of day, with its date unless that is today.
+ * @param {Int64 | undefined} unixSeconds
+ */
+function moment(unixSeconds) {
+  const date = new Date(Number(unixSeconds) * 1000);
+  const isToday = date.toDateString() === new Date().toDateString();
+  return isToday ? clock(date) : `${date.toLocaleDateString("sv-SE")} ${clock(date)}`;
+}
+
+/**
+ * Returns a name that a client chose, with its invisible characters escaped.
+ * @param {string | undefined} name
+ */
+const plain = name => shown(utf8(name || ""));
+
+/**
  * Returns the start of a value as text, followed by the value's size if the rest is left out.
  * @param {Uint8Array} bytes
  */

@@ -35,14 +35,6 @@ function changeFailure(error) {
     : "No answer. The change may have happened: look at the key before you repeat it.";
 }
 
-function beginEdit() {
-  const { name, value, kv } = present(chosen);
-  const text = value ? shownValue(value) : "";
-  const isEscaped = value !== undefined && text !== decoded(value);
-  edits.set(name, { text, begun: text, isEscaped, revision: kv?.mod_revision || "0" });
-  showKey("");
-}
-
 function endEdit() {
   edits.delete(present(chosen).name);
   $("editor-name").value = "";
@@ -50,7 +42,7 @@ function endEdit() {
 }
 
 $("edit").onclick = () => {
-  beginEdit();
+  beginEdit(present(chosen).value);
   $("editor-value").focus();
 };
 
@@ -61,7 +53,7 @@ $("editor-value").oninput = () => {
 $("new-key").onclick = () => {
   isNew = true;
   openKey();
-  if (!edits.has("")) beginEdit();
+  if (!edits.has("")) beginEdit(undefined);
 
   $("editor-name").value ||= place.prefix;
   showPanel();

@@ -17,22 +17,11 @@ let browseTurn = 0;
  * @param {Entry} entry
  * @param {number} hidden The row omits this many bytes at the start of the name.
  */
-function entryRow({ name, isFolder }, hidden) {
-  const change = isFolder ? { prefix: shown(name), key: "" } : { key: shown(name) };
+function entryRow({ name, keys }, hidden) {
+  const change = keys ? { prefix: shown(name), key: "" } : { key: shown(name) };
   const link = element("a", { className: "bytes", href: linkTo(change) }, shown(name.slice(hidden)) || shown(name));
-  link.dataset.key = isFolder ? "" : shown(name);
-  const made = row(link, ["", "number"]);
-
-  if (isFolder) {
-    const counted = range({ key: base64(name), range_end: base64(prefixEnd(name)), count_only: true });
-    counted.then(
-      answer => {
-        present(made.lastChild).textContent = count(answer.count);
-      },
-      () => {},
-    );
-  }
-  return made;
+  link.dataset.key = keys ? "" : shown(name);
+  return row(link, [keys ? count(keys) : "", "number"]);
 }
 
 /** Appends the next entries to the list, and returns the first new row. */
@@ -41,14 +30,15 @@ async function showMore() {
   const mine = present(listing);
   const { prefix, next } = mine;
   const hidden = prefix.lastIndexOf(47) + 1;
-  const { found, next: after } = await children(prefix, present(next));
+  const { found, next: after } = await children(prefix, present(next), typed(place.find));
   if (turn !== browseTurn) return undefined;
 
   const rows = found.map(entry => entryRow(entry, hidden));
   $("keys").append(...rows);
   Object.assign(mine, { next: after, shown: mine.shown + found.length });
 
-  say("keys-note", after ? `The first ${count(mine.shown)} names are shown.` : "");
+  const rest = place.find ? "The search has not reached the last key." : `The first ${count(mine.shown)} names are shown.`;
+  say("keys-note", after ? rest : "");
   $("more").hidden = !after;
   markChosen();
   return rows[0];
@@ -87,8 +77,9 @@ async function browse(takesFocus = false) {
   listing = { prefix, next: prefix.length ? prefix : Uint8Array.of(0), shown: 0 };
 
   $("prefix").value = place.prefix;
+  $("find").value = place.find;
   $("keys-below").textContent = isV3 ? "Keys below" : "Time left";
-  for (const id of ["watch-prefix", "new-key"]) $(id).hidden = !isV3;
+  for (const id of ["watch-prefix", "new-key", "search"]) $(id).hidden = !isV3;
   $("more").hidden = true;
   $("keys").setAttribute("aria-busy", "true");
   showCrumbs();
@@ -99,7 +90,7 @@ async function browse(takesFocus = false) {
       await showMore();
       if (turn !== browseTurn) return;
       for (const row of old) row.remove();
-      if (!listing.shown) fill("keys", [], "no keys");
+      if (!listing.shown && !listing.next) fill("keys", [], place.find ? "no name contains this text" : "no keys");
     } else {
       await showV2(turn);
     }
@@ -149,6 +140,15 @@ $("more").onclick = async () => {
 
 $("browse").onsubmit = event => {
   event.preventDefault();
-  if ($("prefix").value === place.prefix) browse();
-  else go({ prefix: $("prefix").value, key: "" });
+  // The text may also be the whole name of a key, even of one that was deleted.
+  const prefix = $("prefix").value;
+  const key = place.api === "v3" && !prefix.endsWith("/") ? prefix : "";
+  if (prefix === place.prefix && key === place.key) browse();
+  else go({ prefix, key });
+};
+
+$("search").onsubmit = event => {
+  event.preventDefault();
+  if ($("find").value === place.find) browse();
+  else go({ find: $("find").value });
 };

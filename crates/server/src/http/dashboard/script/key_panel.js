@@ -1,7 +1,5 @@
 // This file shows the chosen key on the keys page: its value, its earlier versions and any unsaved text.
 
-const VERSIONS_MAX = 50;
-const HISTORY_BYTES_MAX = 4 << 20;
 /** After a conflict, Save is disabled for this long. */
 const READ_MS = 1000;
 
@@ -70,7 +68,7 @@ async function openKey(note = "") {
     Object.assign(chosen, { kv, value: kv && bytesOf(kv.value), seenAt: revision, isRead: true });
     if (edits.has(name) && edits.get(name)?.revision !== (kv?.mod_revision || "0")) return conflict(kv);
     showKey(note || (kv ? "" : "This key does not exist."));
-    if (kv) await showHistory(turn, key, kv);
+    await showHistory(turn, key);
   } catch (error) {
     if (turn !== keyTurn || needsLogin) return undefined;
     if (!(error instanceof Refused)) chosen.seenAt = 0;
@@ -91,15 +89,16 @@ function showKey(note, isRefusal = false) {
   $("key-title").replaceChildren(isNew ? "New key" : "Key ", isNew ? "" : element("code", {}, name));
   say("key-note", note);
   $("key-note").className = isRefusal ? "refusal" : "soft";
+  const object = value && kubernetesName(value);
   $("key-facts").textContent = kv
-    ? `Revision ${kv.mod_revision}, version ${kv.version}, ${size(present(value).length)}${kv.lease ? `, lease ${hex(kv.lease)}` : ""}`
+    ? `${object ? `${object}. ` : ""}Revision ${kv.mod_revision}, version ${kv.version}, ${size(present(value).length)}${kv.lease ? `, lease ${hex(kv.lease)}` : ""}`
     : "";
   $("key-actions").hidden = !name || place.api !== "v3" || Boolean(isEditing);
   $("edit").hidden = $("delete").hidden = !kv;
 
   // While the user edits, the stored value appears only if it is not the value that the user began with.
   $("value").hidden = !value || Boolean(isEditing && edit.revision === kv?.mod_revision && !edit.hasConflict);
-  $("value").textContent = value ? cut(value) || "(empty)" : "";
+  $("value").textContent = value ? readable(value) || "(empty)" : "";
 
   $("editor").hidden = !isEditing;
   if (!isEditing) return;
@@ -114,38 +113,41 @@ function showKey(note, isRefusal = false) {
 }
 
 /**
- * Reads and shows the earlier versions of a key, newest first.
  * @param {number} turn
  * @param {Uint8Array} key
- * @param {KeyValue} kv
  */
-async function showHistory(turn, key, { mod_revision, version }) {
-  let note = "";
-  let revision = BigInt(mod_revision) - 1n;
-  let left = Number(version) - 1;
-  let read = 0;
-  $("older").hidden = !left;
+async function showHistory(turn, key) {
+  const { rows, note } = await readHistory(key, restoreValue);
+  if (turn !== keyTurn) return;
 
-  try {
-    for (let rows = 0; left > 0; left--) {
-      if (rows++ === VERSIONS_MAX || read > HISTORY_BYTES_MAX) {
-        note = "Older versions are not shown.";
-        break;
-      }
+  $("older").hidden = !rows.length && !note;
+  $("history").replaceChildren(...rows);
+  $("history-note").textContent = note;
+}
 
-      const { kvs: [kv] = [] } = await range({ key: base64(key), revision: String(revision) });
-      if (turn !== keyTurn) return;
+/**
+ * Starts to edit the chosen key, with a value as the text.
+ * @param {Uint8Array | undefined} value
+ */
+function beginEdit(value) {
+  const { name, kv } = present(chosen);
+  const text = value ? shownValue(value) : "";
+  const isEscaped = value !== undefined && text !== decoded(value);
+  edits.set(name, { text, begun: text, isEscaped, revision: kv?.mod_revision || "0" });
+  showKey("");
+}
 
-      const value = bytesOf(kv.value);
-      read += value.length;
-      $("history").append(row([kv.mod_revision, "number"], bytesText(cut(value))));
-      revision = BigInt(kv.mod_revision) - 1n;
-    }
-  } catch (error) {
-    note = /compacted/.test(messageOf(error)) ? "Older versions were compacted." : reason(error);
-  }
+/**
+ * Puts an earlier value into the editor, so that the user sees it before it is written.
+ * @param {Uint8Array} value
+ */
+function restoreValue(value) {
+  const edit = edits.get(present(chosen).name);
+  if (edit && edit.text !== edit.begun) return showKey("Save or cancel your text first.", true);
 
-  if (turn === keyTurn) $("history-note").textContent = note;
+  beginEdit(value);
+  showKey("This is the earlier value. Save writes it as a new version.");
+  return $("save").focus();
 }
 
 /**
@@ -184,7 +186,7 @@ function conflict(kv) {
   Object.assign(edit, { revision: kv?.mod_revision || "0", hasConflict: true });
 
   $("history").replaceChildren();
-  if (kv) showHistory(++keyTurn, present(mine.key), kv);
+  showHistory(++keyTurn, present(mine.key));
   showKey(
     kv
       ? "Another client changed this key. Its value is below, followed by your text. Save replaces it."

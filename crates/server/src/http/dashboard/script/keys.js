@@ -2,7 +2,7 @@
 
 const CHILDREN_MAX = 200;
 
-/** @typedef {{ name: Uint8Array, isFolder: boolean }} Entry */
+/** @typedef {{ name: Uint8Array, keys: number }} Entry `keys` is the number of keys in a folder, and 0 for a key. */
 
 let isLeaderless = false;
 
@@ -31,32 +31,24 @@ async function newest(key) {
 }
 
 /**
- * Reads the next entries below a prefix. A folder counts as one entry, and all its keys are skipped at once.
+ * Reads the next entries below a prefix, or the next keys there that contain a text.
  * @param {Uint8Array} prefix
  * @param {Uint8Array} start
+ * @param {Uint8Array} contains
  * @returns {Promise<{ found: Entry[], next?: Uint8Array }>}
  */
-async function children(prefix, start) {
-  const range_end = base64(prefix.length ? prefixEnd(prefix) : Uint8Array.of(0));
-  /** @type {Entry[]} */
-  const found = [];
+async function children(prefix, start, contains) {
+  const { entries = [], next } = await call("/v3/quorate/browse", {
+    key: base64(start),
+    range_end: base64(prefixEnd(prefix)),
+    depth: prefix.length,
+    limit: CHILDREN_MAX,
+    contains: base64(contains),
+    serializable: isLeaderless,
+  });
 
-  for (;;) {
-    const { kvs = [], more } = await range({ key: base64(start), range_end, limit: "500", keys_only: true });
-    for (const kv of kvs) {
-      const key = bytesOf(kv.key);
-      const slash = key.indexOf(47, prefix.length);
-      const last = found.at(-1);
-      if (last?.isFolder && startsWith(key, last.name)) continue;
-      if (found.length === CHILDREN_MAX) return { found, next: start };
-
-      const isFolder = slash >= 0 && slash + 1 < key.length;
-      const name = isFolder ? key.slice(0, slash + 1) : key;
-      found.push({ name, isFolder });
-      start = isFolder ? prefixEnd(name) : Uint8Array.from([...key, 0]);
-    }
-    if (!more) return { found };
-  }
+  const found = entries.map(({ name, keys }) => ({ name: bytesOf(name), keys: Number(keys || 0) }));
+  return { found, next: next ? bytesOf(next) : undefined };
 }
 
 /**

@@ -10,7 +10,9 @@ function askLogin() {
 
   closeWatch();
   clearServices();
+  clearClients();
   $("confirm").close();
+  $("events-section").hidden = true;
   listing = chosen = undefined;
   browseTurn++;
   keyTurn++;
@@ -20,6 +22,8 @@ function askLogin() {
     "members",
     "keys",
     "crumbs",
+    "own-prefixes",
+    "events",
     "history",
     "value",
     "leases",
@@ -33,7 +37,7 @@ function askLogin() {
   ]) {
     $(id).replaceChildren();
   }
-  for (const field of [$("prefix"), $("under"), $("editor-name"), $("editor-value")]) field.value = "";
+  for (const field of [$("prefix"), $("find"), $("under"), $("editor-name"), $("editor-value")]) field.value = "";
   for (const id of ["alarms", "warnings", "failure"]) say(id, "");
 
   $("logout").hidden = true;
@@ -52,6 +56,8 @@ $("login-form").onsubmit = async event => {
 
   try {
     token = (await askHome("/v3/auth/authenticate", { name, password })).token;
+    // Without its roles the user can still type a prefix.
+    await learnRights(name).catch(() => {});
     needsLogin = false;
 
     // After an expired login, the same user finds unsaved texts again.

@@ -6,15 +6,25 @@
  * @property {"v2" | "v3"} api
  * @property {string} prefix
  * @property {string} key
+ * @property {string} find The list of keys shows those that contain this text.
  * @property {string} under The page of services and locks reads the keys with this prefix.
  * @property {string} range This is a key of `RANGES`.
+ * @property {string} by This is a key of `BYS`, as `sort` is one of `SORTS` and `last` one of `LASTS`.
+ * @property {string} sort
+ * @property {string} last
  */
 
 /**
  * This table maps each view to the ID of its element.
  * @type {Record<string, string>}
  */
-const VIEWS = { cluster: "cluster", keys: "keys-view", leases: "leases-view", services: "services-view" };
+const VIEWS = {
+  cluster: "cluster",
+  keys: "keys-view",
+  leases: "leases-view",
+  services: "services-view",
+  clients: "clients-view",
+};
 
 /**
  * This table maps each time range of the charts, in minutes, to its label.
@@ -22,8 +32,24 @@ const VIEWS = { cluster: "cluster", keys: "keys-view", leases: "leases-view", se
  */
 const RANGES = { 5: "5 min", 15: "15 min", 60: "1 h" };
 
+/** These tables map the choices of the ranking on the clients page to their labels. */
+const BYS = { clients: "Clients", users: "Users", addresses: "Addresses", prefixes: "Prefixes", keys: "Keys" };
+const SORTS = { calls: "Calls", bytes: "Bytes", work: "Work" };
+const LASTS = { minute: "Minute", hour: "Hour", day: "Day" };
+
 /** @type {Place} */
-const START = { view: "cluster", api: "v3", prefix: "", key: "", under: "", range: "15" };
+const START = {
+  view: "cluster",
+  api: "v3",
+  prefix: "",
+  key: "",
+  find: "",
+  under: "",
+  range: "15",
+  by: "clients",
+  sort: "calls",
+  last: "minute",
+};
 
 let place = { ...START };
 
@@ -40,6 +66,9 @@ function placeOf(hash) {
     view: Object.hasOwn(VIEWS, view) ? view : START.view,
     api: found.api === "v2" ? "v2" : "v3",
     range: Object.hasOwn(RANGES, found.range) ? found.range : START.range,
+    by: Object.hasOwn(BYS, found.by) ? found.by : START.by,
+    sort: Object.hasOwn(SORTS, found.sort) ? found.sort : START.sort,
+    last: Object.hasOwn(LASTS, found.last) ? found.last : START.last,
   };
 }
 
@@ -48,7 +77,8 @@ function placeOf(hash) {
  * @param {Partial<Place>} change
  */
 function linkTo(change) {
-  const to = { ...place, ...change };
+  // A search ends when the user goes to another prefix.
+  const to = { ...place, ...("prefix" in change ? { find: "" } : {}), ...change };
   const names = /** @type {(keyof Place)[]} */ (Object.keys(START));
   const query = names.filter(name => name !== "view" && to[name] !== START[name]);
 

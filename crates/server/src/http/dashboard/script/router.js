@@ -3,7 +3,7 @@
 /**
  * Shows a group of links, each of which sets one field of the place.
  * @param {string} id
- * @param {"api" | "range"} name
+ * @param {"api" | "range" | "by" | "sort" | "last"} name
  * @param {Record<string, string>} texts This table maps each value to the text of its link.
  */
 function choice(id, name, texts) {
@@ -30,18 +30,22 @@ function route() {
 
   choice("ranges", "range", RANGES);
   choice("apis", "api", { v3: "v3", v2: "v2" });
-  if (hadFocus === "ranges" || hadFocus === "apis") {
+  choice("bys", "by", BYS);
+  choice("sorts", "sort", SORTS);
+  choice("lasts", "last", LASTS);
+  if (hadFocus && $(hadFocus).matches(".choice")) {
     /** @type {HTMLElement} */ ($(hadFocus).querySelector("[aria-current]")).focus();
   }
 
   drawCharts();
   if (needsLogin) return;
   if (place.view === "leases") showLeases();
+  if (place.view === "clients") refreshClients();
   if (place.view === "services") openServices();
   else clearServices();
   if (place.view !== "keys") return;
 
-  const isElsewhere = place.api !== before.api || place.prefix !== before.prefix;
+  const isElsewhere = place.api !== before.api || place.prefix !== before.prefix || place.find !== before.find;
   if (isElsewhere || !listing) browse(hadFocus === "keys" || hadFocus === "crumbs");
   else markChosen();
   if (place.api !== before.api || place.key !== before.key || !chosen) {

@@ -10,12 +10,20 @@ type Base64 = string;
 /** This table maps each path of the gateway to its request and its reply. */
 interface Calls {
   "/v3/auth/authenticate": { request: { name: string; password: string }; reply: Reply & { token: string } };
+  "/v3/auth/role/get": { request: { role: string }; reply: Reply & { perm?: Permission[] } };
+  "/v3/auth/user/get": { request: { name: string }; reply: Reply & { roles?: string[] } };
   "/v3/cluster/member/list": { request: NoFields; reply: Reply & { members?: Member[] } };
   "/v3/kv/range": { request: RangeRequest; reply: RangeReply };
   "/v3/kv/txn": { request: TxnRequest; reply: TxnReply };
   "/v3/lease/leases": { request: NoFields; reply: Reply & { leases?: { ID: Int64 }[] } };
   "/v3/lease/timetolive": { request: { ID: Int64; keys: boolean }; reply: Reply & TimeToLiveReply };
   "/v3/maintenance/status": { request: NoFields; reply: StatusReply };
+  "/v3/quorate/activity": { request: ActivityRequest; reply: ActivityReply };
+  "/v3/quorate/browse": { request: BrowseRequest; reply: BrowseReply };
+  "/v3/quorate/history": { request: { key: Base64; limit: number; serializable: boolean }; reply: KeyHistoryReply };
+  "/v3/quorate/kill": { request: { id?: Int64; user?: string; address?: string }; reply: Reply & { closed?: Int64 } };
+  "/v3/quorate/limit": { request: { set?: Limit[]; remove?: Limit[]; seconds?: Int64 }; reply: Reply };
+  "/v3/quorate/usage": { request: { prefix: Base64 }; reply: Reply & { entries?: PrefixUsage[]; total: PrefixUsage } };
 }
 
 type NoFields = Record<string, never>;
@@ -116,6 +124,112 @@ interface WatchLine extends ErrorReply {
   error?: ErrorReply;
 }
 
+interface Permission {
+  /** A permission to read has no type. */
+  permType?: "WRITE" | "READWRITE";
+  key?: Base64;
+  range_end?: Base64;
+}
+
+interface BrowseRequest {
+  key: Base64;
+  range_end: Base64;
+  depth: number;
+  limit: number;
+  contains: Base64;
+  serializable: boolean;
+}
+
+interface BrowseReply extends Reply {
+  entries?: { name: Base64; keys?: Int64 }[];
+  next?: Base64;
+}
+
+interface KeyVersion {
+  revision: Int64;
+  deleted?: boolean;
+  value?: Base64;
+  unix_s?: Int64;
+  user?: string;
+  address?: string;
+  ended_lease?: Int64;
+  expired?: boolean;
+}
+
+interface KeyHistoryReply extends Reply {
+  versions?: KeyVersion[];
+  more?: boolean;
+  compact_revision?: Int64;
+}
+
+interface PrefixUsage {
+  prefix?: Base64;
+  keys?: Int64;
+  bytes?: Int64;
+  old_versions?: Int64;
+  old_bytes?: Int64;
+}
+
+interface Limit {
+  scope?: "USER" | "ADDRESS" | "PREFIX";
+  name?: Base64;
+  kind?: "REQUESTS" | "BYTES" | "KEYS" | "BLOCK";
+  amount?: Int64;
+  until_unix_s?: Int64;
+  dry_run?: boolean;
+}
+
+type Counts = Partial<Record<"calls" | "bytes_in" | "bytes_out" | "work", Int64>>;
+
+interface Connection {
+  id: Int64;
+  address: string;
+  user?: string;
+  library?: string;
+  opened_unix_s: Int64;
+  closed_unix_s?: Int64;
+  close_reason?: string;
+  total?: Counts;
+  recent?: Counts;
+  recent_ms?: Int64;
+  watchers?: Int64;
+  leases?: Int64;
+  unread_bytes?: Int64;
+}
+
+interface NotableCall {
+  kind?: "SLOW" | "LARGE" | "REFUSED";
+  unix_s: Int64;
+  method: string;
+  key?: Base64;
+  address?: string;
+  user?: string;
+  microseconds?: Int64;
+  cause?: string;
+  count: Int64;
+}
+
+interface ActivityRequest {
+  clients?: number;
+  top?: string;
+  window?: string;
+  notable?: boolean;
+  limits?: boolean;
+  events?: boolean;
+}
+
+interface ActivityReply extends Reply {
+  member_name?: string;
+  unix_s: Int64;
+  applied_index?: Int64;
+  clients?: Connection[];
+  open_connections?: Int64;
+  top?: { milliseconds?: Int64; entries?: { name?: Base64; counts?: Counts }[]; total?: Counts };
+  notable?: NotableCall[];
+  limits?: { limit: Limit; used?: Int64; hits?: Int64 }[];
+  events?: { unix_s: Int64; text: string }[];
+}
+
 interface V2Node {
   key: string;
   value?: string;
@@ -158,10 +272,22 @@ interface Elements {
   confirm: HTMLDialogElement;
   "editor-name": HTMLInputElement;
   "editor-value": HTMLTextAreaElement;
+  find: HTMLInputElement;
   "login-name": HTMLInputElement;
   "login-password": HTMLInputElement;
+  measure: HTMLFormElement;
+  measured: HTMLInputElement;
   more: HTMLButtonElement;
   prefix: HTMLInputElement;
+  remedy: HTMLDialogElement;
+  "remedy-dry": HTMLInputElement;
+  "remedy-form": HTMLFormElement;
+  "remedy-keys": HTMLInputElement;
+  "remedy-requests": HTMLInputElement;
+  "remedy-size": HTMLInputElement;
+  "remedy-target": HTMLSelectElement;
+  "remedy-time": HTMLSelectElement;
+  "remedy-yes": HTMLButtonElement;
   save: HTMLButtonElement;
   under: HTMLInputElement;
 }

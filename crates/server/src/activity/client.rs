@@ -1,0 +1,187 @@
+//! What a member knows about one client connection.
+
+use super::ranking::add;
+use super::windows::Tables;
+use http::HeaderMap;
+use http::header::USER_AGENT;
+use parking_lot::Mutex;
+use quorate_net::load::Opened;
+use quorate_proto::quoratepb::activity_request::By;
+use quorate_proto::quoratepb::{Connection, Counts};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+/// The most bytes of a library's name, and of a user's name in a list.
+const LIBRARY_BYTES_MAX: usize = 48;
+const USER_BYTES_MAX: usize = 128;
+
+/// Returns a user's name as lists and authors hold it.
+pub(crate) fn short_name(user: &str) -> &str {
+    shortened(user, USER_BYTES_MAX)
+}
+
+/// Returns as many whole characters of a text as fit into `bytes_max`.
+pub(super) fn shortened(text: &str, bytes_max: usize) -> &str {
+    (0..=bytes_max).rev().find_map(|end| text.get(..end.min(text.len()))).unwrap_or_default()
+}
+
+/// The record of a connection. It is attached to the connection's [`Opened`].
+pub(crate) struct Client {
+    /// Unique in the cluster, with a very high probability.
+    pub(crate) id: u64,
+    /// `None` for a Unix socket.
+    pub(crate) socket: Option<SocketAddr>,
+    address: Box<str>,
+    pub(crate) watchers: AtomicU64,
+    /// Whether it has made a call that a block would refuse.
+    pub(crate) uses_data: AtomicBool,
+    pub(crate) opened: Instant,
+    opened_unix_s: i64,
+    /// The `User-Agent` of its first request.
+    library: OnceLock<Box<str>>,
+    state: Mutex<State>,
+}
+
+struct State {
+    /// The last user that the connection named. Calls without a user, such as logins, count for this one.
+    user: Option<Arc<str>>,
+    total: Counts,
+    /// The part of `total` that is not in the rankings yet.
+    unranked: Counts,
+    /// The totals at the last two ticks, the older one first.
+    marks: [(Instant, Counts); 2],
+    is_closed: bool,
+}
+
+impl Client {
+    pub(super) fn new(id: u64, connection: &Opened, opened_unix_s: i64) -> Self {
+        // An IPv4 client of an IPv6 listener has a mapped address, which no operator would type.
+        let socket = connection.address().and_then(|address| address.parse::<SocketAddr>().ok());
+        let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
+
+        let (none, now) = (Counts::default(), Instant::now());
+        let state = State { user: None, total: none, unranked: none, marks: [(now, none); 2], is_closed: false };
+        Self {
+            id,
+            socket,
+            address: socket.map_or_else(|| "unix".into(), |socket| socket.to_string().into()),
+            watchers: AtomicU64::new(0),
+            uses_data: AtomicBool::new(false),
+            opened: now,
+            opened_unix_s,
+            library: OnceLock::new(),
+            state: Mutex::new(state),
+        }
+    }
+
+    pub(crate) fn of(connection: &Opened) -> Option<&Self> {
+        connection.attached()
+    }
+
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        self.socket.map(|socket| socket.ip())
+    }
+
+    /// Returns the address with its port, or "unix".
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
+    pub(crate) fn user(&self) -> Option<Arc<str>> {
+        self.state.lock().user.clone()
+    }
+
+    pub(crate) fn note_library(&self, headers: &HeaderMap) {
+        self.library.get_or_init(|| {
+            let name = headers.get(USER_AGENT).and_then(|name| name.to_str().ok()).unwrap_or_default();
+            name[..name.len().min(LIBRARY_BYTES_MAX)].into()
+        });
+    }
+
+    fn library(&self) -> &str {
+        self.library.get().map_or("", |library| library)
+    }
+
+    /// Adds counts. They usually reach the rankings at the next tick, so `tables` is rarely locked.
+    pub(super) fn count(&self, user: Option<&Arc<str>>, counts: &Counts, tables: &Mutex<Tables>) {
+        let mut state = self.state.lock();
+        if user.is_some() && user != state.user.as_ref() {
+            if state.user.is_some() {
+                self.rank(&mut state, tables);
+            }
+            state.user = user.cloned();
+        }
+
+        add(&mut state.total, counts);
+        add(&mut state.unranked, counts);
+        if state.is_closed {
+            self.rank(&mut state, tables);
+        }
+    }
+
+    /// Moves the new counts to the rankings. A `tick` also begins a new interval for the rates.
+    pub(super) fn flush(&self, tick: Option<Instant>, tables: &Mutex<Tables>) {
+        let mut state = self.state.lock();
+        self.rank(&mut state, tables);
+        if let Some(now) = tick {
+            state.marks = [state.marks[1], (now, state.total)];
+        }
+    }
+
+    /// Ranks the last counts. Calls that end after their connection are then ranked at once.
+    pub(super) fn close(&self, tables: &Mutex<Tables>) {
+        let mut state = self.state.lock();
+        self.rank(&mut state, tables);
+        state.is_closed = true;
+    }
+
+    fn rank(&self, state: &mut State, tables: &Mutex<Tables>) {
+        let counts = std::mem::take(&mut state.unranked);
+        if counts == Counts::default() {
+            return;
+        }
+
+        let user = state.user.as_deref().map_or("", short_name);
+        let ip = self.ip().map_or_else(|| "unix".to_owned(), |ip| ip.to_string());
+        let client = format!("{}\0{}\0{}", self.address(), user.replace('\0', " "), self.library());
+
+        let mut tables = tables.lock();
+        add(&mut tables.total, &counts);
+        tables.by(By::Users).add(user.as_bytes(), &counts);
+        tables.by(By::Addresses).add(ip.as_bytes(), &counts);
+        tables.by(By::Clients).add(client.as_bytes(), &counts);
+    }
+
+    /// Returns the calls per second since the tick before the last one.
+    pub(super) fn rate(&self, now: Instant) -> f64 {
+        let state = self.state.lock();
+        let (since, before) = state.marks[0];
+        (state.total.calls - before.calls) as f64 / now.duration_since(since).as_secs_f64().max(1.0)
+    }
+
+    pub(super) fn describe(&self, now: Instant) -> Connection {
+        let state = self.state.lock();
+        let (total, (since, before)) = (state.total, state.marks[0]);
+        let recent = Counts {
+            calls: total.calls - before.calls,
+            bytes_in: total.bytes_in - before.bytes_in,
+            bytes_out: total.bytes_out - before.bytes_out,
+            work: total.work - before.work,
+        };
+
+        Connection {
+            id: self.id,
+            address: self.address().to_owned(),
+            user: state.user.as_deref().map_or("", short_name).to_owned(),
+            library: self.library().to_owned(),
+            opened_unix_s: self.opened_unix_s,
+            total: Some(total),
+            recent: Some(recent),
+            recent_ms: now.duration_since(since).as_millis() as u64,
+            watchers: self.watchers.load(Relaxed),
+            ..Connection::default()
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! One call as the audit log records it, and its line of JSON. An event has no field that could hold a value or a password.
+
+use bytes::Bytes;
+use quorate_go_compat::{escape, lease_text};
+use quorate_store::kv::range::KeyRange;
+use std::io::Write;
+use std::net::IpAddr;
+
+/// A longer key, name or error is cut.
+const TEXT_BYTES_MAX: usize = 1_024;
+/// A line takes no further keys when it has reached this length.
+const LINE_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Read,
+    Write,
+    Admin,
+    Login,
+}
+
+impl Kind {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::Admin => "admin",
+            Self::Login => "login",
+        }
+    }
+}
+
+/// How a call ended, with the text of its error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome<'a> {
+    Done,
+    Refused(&'a str),
+    /// The client left, or the cluster did not answer in time. A change may still have been made.
+    Unknown(&'a str),
+}
+
+/// A key or a range that a call names.
+#[derive(Debug)]
+pub(crate) struct KeyUse {
+    pub(crate) operation: &'static str,
+    pub(crate) key: Bytes,
+    pub(crate) range_end: Bytes,
+    /// The lease that a put attaches the key to, or 0.
+    pub(crate) lease: i64,
+}
+
+impl KeyUse {
+    pub(crate) fn new(operation: &'static str, key: Bytes, range_end: Bytes) -> Self {
+        Self { operation, key, range_end, lease: 0 }
+    }
+
+    pub(super) fn range(&self) -> KeyRange {
+        KeyRange::new(self.key.clone(), self.range_end.clone())
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.operation, "get" | "compare")
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Event<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) api: &'static str,
+    pub(crate) method: &'a str,
+    pub(crate) outcome: Outcome<'a>,
+    /// The id of the connection, or 0 for a call through the peer port.
+    pub(crate) connection: u64,
+    pub(crate) address: &'a str,
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) user: Option<&'a str>,
+    pub(crate) keys: Vec<KeyUse>,
+    /// What the call names besides keys, such as a lease or a role.
+    pub(crate) subjects: Vec<(&'static str, String)>,
+    /// Whether the comparisons of a transaction held.
+    pub(crate) succeeded: Option<bool>,
+    /// The store's revision after a change, or 0. In the v2 API it is the index.
+    pub(crate) revision: i64,
+}
+
+impl<'a> Event<'a> {
+    pub(crate) fn new(kind: Kind, api: &'static str, method: &'a str, outcome: Outcome<'a>) -> Self {
+        let (keys, subjects) = (Vec::new(), Vec::new());
+        Self {
+            kind,
+            api,
+            method,
+            outcome,
+            connection: 0,
+            address: "",
+            ip: None,
+            user: None,
+            keys,
+            subjects,
+            succeeded: None,
+            revision: 0,
+        }
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self.outcome, Outcome::Refused(_))
+    }
+
+    /// Returns the fields of the line that follow its sequence number, time and member. Each begins with a comma.
+    pub(super) fn fields(&self) -> Vec<u8> {
+        let mut line = Vec::with_capacity(256);
+        let _ = write!(line, ",\"connection\":\"{:x}\"", self.connection);
+        let user = self.user.unwrap_or_default();
+        for (name, text) in [("address", self.address), ("user", user), ("api", self.api), ("method", self.method)] {
+            put_text(&mut line, name, text.as_bytes());
+        }
+        put_text(&mut line, "kind", self.kind.name().as_bytes());
+
+        self.subjects.iter().for_each(|(name, text)| put_text(&mut line, name, text.as_bytes()));
+        self.put_keys(&mut line);
+        if let Some(succeeded) = self.succeeded {
+            let _ = write!(line, ",\"succeeded\":{succeeded}");
+        }
+
+        let (outcome, error) = match self.outcome {
+            Outcome::Done => ("ok", None),
+            Outcome::Refused(error) => ("refused", Some(error)),
+            Outcome::Unknown(error) => ("unknown", Some(error)),
+        };
+        put_text(&mut line, "outcome", outcome.as_bytes());
+        error.iter().for_each(|error| put_text(&mut line, "error", error.as_bytes()));
+        if self.revision != 0 {
+            let _ = write!(line, ",\"revision\":{}", self.revision);
+        }
+        line
+    }
+
+    fn put_keys(&self, line: &mut Vec<u8>) {
+        let mut written = 0;
+        for key in &self.keys {
+            if line.len() >= LINE_BYTES_MAX {
+                break;
+            }
+            line.extend_from_slice(if written == 0 { b",\"keys\":[{\"op\":\"" } else { b",{\"op\":\"" });
+            line.extend_from_slice(key.operation.as_bytes());
+            line.push(b'"');
+
+            put_text(line, "key", &key.key);
+            if !key.range_end.is_empty() {
+                put_text(line, "range_end", &key.range_end);
+            }
+            if key.lease != 0 {
+                put_text(line, "lease", lease_text(key.lease).as_bytes());
+            }
+            line.push(b'}');
+            written += 1;
+        }
+
+        if written > 0 {
+            line.push(b']');
+        }
+        if written < self.keys.len() {
+            let _ = write!(line, ",\"keys_omitted\":{}", self.keys.len() - written);
+        }
+    }
+}
+
+/// Appends a field. Bytes that are not printable text become escapes, so that they stay harmless after a reader has decoded the JSON.
+pub(super) fn put_text(line: &mut Vec<u8>, name: &str, text: &[u8]) {
+    for part in [b",\"", name.as_bytes(), b"\":"] {
+        line.extend_from_slice(part);
+    }
+
+    let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
+    if text.len() <= TEXT_BYTES_MAX && text.iter().all(is_plain) {
+        return [b"\"", text, b"\""].iter().for_each(|part| line.extend_from_slice(part));
+    }
+
+    let rest = if text.len() > TEXT_BYTES_MAX { "..." } else { "" };
+    let _ = serde_json::to_writer(line, &(escape(&text[..text.len().min(TEXT_BYTES_MAX)]) + rest));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_bounded_json_whatever_its_names_hold() {
+        let long = || KeyUse::new("put", vec![0xff; 100_000].into(), Bytes::new());
+        let keys = std::iter::repeat_with(long).take(1_000).collect();
+        let event = Event { user: Some("a\"\n\x1b[2J"), keys, ..Event::new(Kind::Write, "grpc", "Txn", Outcome::Done) };
+
+        let line = [b"{\"seq\":1", &event.fields()[..], b"}"].concat();
+        assert!(line.len() < 2 * LINE_BYTES_MAX);
+        let parsed: serde_json::Value = serde_json::from_slice(&line).unwrap();
+        assert_eq!(parsed["user"], r#"a\"\n\x1b[2J"#);
+        assert_eq!(parsed["keys"].as_array().unwrap().len() as u64 + parsed["keys_omitted"].as_u64().unwrap(), 1_000);
+    }
+}

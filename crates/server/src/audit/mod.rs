@@ -1,0 +1,217 @@
+//! The audit log: one line of JSON for each call that the rules select.
+//!
+//! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. So no call ever waits for that disk. Each
+//! line takes a sequence number even if it is dropped, and a later line counts the dropped ones, so a reader sees every gap.
+
+mod event;
+mod rules;
+
+pub(crate) use event::{Event, KeyUse, Kind, Outcome};
+pub(crate) use rules::Rules;
+
+use anyhow::Context;
+use parking_lot::{Condvar, Mutex};
+use quorate_go_compat::Moment;
+use quorate_telemetry::logging::{LogRotation, RotatingFile};
+use quorate_telemetry::metrics::Metrics;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant, SystemTime};
+
+/// The most bytes of lines that wait. The writer holds at most as many again.
+const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// The log counts as failing when this many bytes wait. The rest of the buffer is for the calls that are under way.
+const BEHIND_BYTES: usize = BUFFER_BYTES_MAX / 4;
+/// Lines gather for this long, so that one write serves many calls.
+const GATHER_TIME: Duration = Duration::from_millis(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// This much of the file's end is searched for the last sequence number. It is more than two lines can have.
+const TAIL_BYTES: u64 = 256 << 10;
+/// The names of keys and users are not for every local user to read.
+const FILE_MODE: u32 = 0o600;
+
+/// The flags of the audit log.
+#[derive(Clone, Debug)]
+pub struct AuditSettings {
+    pub(crate) path: PathBuf,
+    pub(crate) rules: Rules,
+    pub(crate) rotation: LogRotation,
+    /// Whether writes are refused while the log fails.
+    pub(crate) refuses_writes: bool,
+}
+
+pub(crate) struct AuditLog {
+    settings: AuditSettings,
+    /// The field with the member's name.
+    member: Vec<u8>,
+    metrics: Arc<Metrics>,
+    buffer: Mutex<Buffer>,
+    /// Signals the first line in an empty buffer, and the end of a write.
+    changed: Condvar,
+    /// Whether the last write failed, or too many bytes wait.
+    is_failing: AtomicBool,
+}
+
+struct Buffer {
+    lines: Vec<u8>,
+    /// The sequence number of the newest line.
+    sequence: u64,
+    /// The number of lines that were dropped since the last one that was kept.
+    dropped: u64,
+    is_writing: bool,
+}
+
+impl AuditLog {
+    /// Opens the file and starts its thread.
+    pub(crate) fn start(
+        settings: &AuditSettings,
+        member_name: &str,
+        metrics: Arc<Metrics>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let path = &settings.path;
+        let opened = resume(path).and_then(|buffer| Ok((buffer, RotatingFile::open(path.clone(), settings.rotation)?)));
+        let (buffer, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
+
+        let mut member = Vec::new();
+        event::put_text(&mut member, "member", member_name.as_bytes());
+        let log = Arc::new(Self {
+            settings: settings.clone(),
+            member,
+            metrics,
+            buffer: Mutex::new(buffer),
+            changed: Condvar::new(),
+            is_failing: AtomicBool::new(false),
+        });
+        log.append(b",\"event\":\"start\"");
+
+        let writer = log.clone();
+        quorate_net::thread::spawn("audit", move || writer.write_forever(file))
+            .context("cannot start the audit log")?;
+        Ok(log)
+    }
+
+    /// Returns whether a read that succeeded could be recorded. If not, the caller need not describe it.
+    pub(crate) fn may_record_reads(&self) -> bool {
+        self.settings.rules.may_record_reads()
+    }
+
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.settings.refuses_writes && self.is_failing.load(Relaxed)
+    }
+
+    /// Records a call if the rules select it.
+    pub(crate) fn record(&self, event: &Event<'_>) {
+        if !self.settings.rules.record(event) {
+            return;
+        }
+
+        // Refusals can come without end, and must leave the buffer to the calls that change something.
+        if event.is_refused() && self.refuses_writes() {
+            return self.drop_line(&mut self.buffer.lock());
+        }
+        self.append(&event.fields());
+    }
+
+    /// Adds the last line, and waits until the file has all lines or the deadline has passed.
+    pub(crate) fn stop(&self, deadline: Instant) {
+        self.append(b",\"event\":\"stop\"");
+        let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
+        self.changed.wait_while_until(&mut self.buffer.lock(), is_busy, deadline);
+    }
+
+    fn append(&self, fields: &[u8]) {
+        let time = Moment::of(SystemTime::now()).for_line();
+        let mut buffer = self.buffer.lock();
+        if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
+            return self.drop_line(&mut buffer);
+        }
+
+        if buffer.lines.is_empty() {
+            self.changed.notify_all();
+        }
+        self.count_dropped(&mut buffer);
+        self.put_line(&mut buffer, &time, fields);
+        if buffer.lines.len() > BEHIND_BYTES {
+            self.set_failing(Some(&"the file does not take the lines as fast as they come"));
+        }
+    }
+
+    fn put_line(&self, buffer: &mut Buffer, time: &str, fields: &[u8]) {
+        buffer.sequence += 1;
+        let _ = write!(buffer.lines, "{{\"seq\":{},\"time\":\"{time}\"", buffer.sequence);
+        for part in [&self.member, fields, b"}\n"] {
+            buffer.lines.extend_from_slice(part);
+        }
+    }
+
+    fn drop_line(&self, buffer: &mut Buffer) {
+        buffer.sequence += 1;
+        buffer.dropped += 1;
+        self.metrics.counts.audit_lines_dropped.increment();
+    }
+
+    /// Adds the line that counts the dropped lines, if there are any.
+    fn count_dropped(&self, buffer: &mut Buffer) {
+        if buffer.dropped > 0 {
+            let fields = format!(",\"event\":\"dropped\",\"lines\":{}", std::mem::take(&mut buffer.dropped));
+            self.put_line(buffer, &Moment::of(SystemTime::now()).for_line(), fields.as_bytes());
+        }
+    }
+
+    fn set_failing(&self, reason: Option<&dyn std::fmt::Display>) {
+        if self.is_failing.swap(reason.is_some(), Relaxed) == reason.is_some() {
+            return;
+        }
+
+        self.metrics.counts.audit_failing.set(i64::from(reason.is_some()));
+        let path = self.settings.path.display().to_string();
+        match reason {
+            Some(reason) => tracing::warn!(path, error = reason.to_string(), "cannot write the audit log"),
+            None => tracing::info!(path, "the audit log is written again"),
+        }
+    }
+
+    fn write_forever(&self, mut file: RotatingFile) {
+        loop {
+            self.changed.wait_while(&mut self.buffer.lock(), |buffer| buffer.lines.is_empty());
+            std::thread::sleep(GATHER_TIME);
+            let lines = {
+                let mut buffer = self.buffer.lock();
+                buffer.is_writing = true;
+                std::mem::take(&mut buffer.lines)
+            };
+
+            while let Err(error) = file.write_whole(&lines, SystemTime::now()) {
+                self.set_failing(Some(&error));
+                std::thread::sleep(RETRY_PAUSE);
+            }
+
+            let mut buffer = self.buffer.lock();
+            buffer.is_writing = false;
+            self.count_dropped(&mut buffer);
+            if buffer.lines.len() <= BEHIND_BYTES {
+                self.set_failing(None);
+            }
+            self.changed.notify_all();
+        }
+    }
+}
+
+/// Creates the file if it is missing, and returns a buffer that continues its sequence numbers.
+fn resume(path: &Path) -> io::Result<Buffer> {
+    let file = OpenOptions::new().read(true).append(true).create(true).mode(FILE_MODE).open(path)?;
+    let length = file.metadata()?.len();
+    let mut tail = vec![0; length.min(TAIL_BYTES) as usize];
+    file.read_exact_at(&mut tail, length - length.min(TAIL_BYTES))?;
+
+    let number = |line: &[u8]| serde_json::from_slice::<serde_json::Value>(line).ok()?["seq"].as_u64();
+    let sequence = tail.rsplit(|&byte| byte == b'\n').find_map(number).unwrap_or(0);
+
+    // A loss of power can leave half a line, which the next line must not continue.
+    let lines = if tail.last().is_some_and(|&last| last != b'\n') { b"\n".to_vec() } else { Vec::new() };
+    Ok(Buffer { lines, sequence, dropped: 0, is_writing: false })
+}

@@ -1,0 +1,140 @@
+//! The rules that decide which calls the audit log records.
+//!
+//! The first rule whose conditions all hold decides. If none does, everything is recorded except reads that succeeded.
+
+use super::{Event, Kind};
+use std::net::IpAddr;
+
+/// The rules of `--quorate-audit-rules`, in their order.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rules(Vec<Rule>);
+
+#[derive(Clone, Debug)]
+struct Rule {
+    records: bool,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug)]
+enum Condition {
+    /// The call is of one of these kinds. `None` stands for a call of any kind that was refused.
+    Kinds(Vec<Option<Kind>>),
+    User(String),
+    Address(IpAddr),
+    Prefix(String),
+}
+
+impl Rules {
+    /// Reads the text of a file. The error names the line.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let rules = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+        let parsed = rules.map(|(number, line)| Rule::parse(line).map_err(|reason| format!("line {number}: {reason}")));
+        parsed.collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns whether any rule could record a read that succeeded.
+    pub(super) fn may_record_reads(&self) -> bool {
+        self.0.iter().any(|rule| rule.records)
+    }
+
+    pub(super) fn record(&self, event: &Event<'_>) -> bool {
+        let holds = |rule: &&Rule| rule.conditions.iter().all(|condition| condition.holds(event, rule.records));
+        self.0.iter().find(holds).map_or(event.kind != Kind::Read || event.is_refused(), |rule| rule.records)
+    }
+}
+
+impl Rule {
+    fn parse(line: &str) -> Result<Self, String> {
+        let mut words = line.split_whitespace();
+        let records = match words.next() {
+            Some("record") => true,
+            Some("skip") => false,
+            _ => return Err("a rule begins with \"record\" or \"skip\"".to_owned()),
+        };
+        let conditions = words.take_while(|word| !word.starts_with('#')).map(Condition::parse);
+        Ok(Self { records, conditions: conditions.collect::<Result<_, _>>()? })
+    }
+}
+
+impl Condition {
+    fn parse(word: &str) -> Result<Self, String> {
+        let kind = |name: &str| match [Kind::Read, Kind::Write, Kind::Admin, Kind::Login]
+            .into_iter()
+            .find(|kind| kind.name() == name)
+        {
+            None if name != "refusal" => Err(format!("{name:?} is none of read, write, admin, login and refusal")),
+            kind => Ok(kind),
+        };
+
+        match word.split_once('=').filter(|(_, value)| !value.is_empty()) {
+            Some((_, value)) if value.starts_with(['"', '\'']) => {
+                Err(format!("{word} has quotes, which rules do not use"))
+            }
+            Some(("kind", names)) => names.split(',').map(kind).collect::<Result<_, _>>().map(Self::Kinds),
+            Some(("user", name)) => Ok(Self::User(name.to_owned())),
+            Some(("prefix", prefix)) => Ok(Self::Prefix(prefix.to_owned())),
+            Some(("address", ip)) => match ip.parse::<IpAddr>() {
+                Ok(ip) => Ok(Self::Address(ip.to_canonical())),
+                Err(_) => Err(format!("{ip:?} is not an IP address")),
+            },
+            _ => Err(format!("{word:?} is none of kind=KIND, user=NAME, address=IP and prefix=PREFIX")),
+        }
+    }
+
+    /// A prefix records a call that touches any of its keys, but skips only a call that stays within it. So a client cannot hide a
+    /// write by adding a key that is skipped.
+    fn holds(&self, event: &Event<'_>, records: bool) -> bool {
+        match self {
+            Self::Kinds(kinds) => kinds.iter().any(|kind| kind.map_or(event.is_refused(), |kind| kind == event.kind)),
+            Self::User(name) => event.user == Some(name),
+            Self::Address(ip) => event.ip == Some(*ip),
+            Self::Prefix(prefix) => {
+                let mut ranges =
+                    event.keys.iter().map(|key| (key.range(), key.range().within_prefix(prefix.as_bytes())));
+                if records {
+                    ranges.any(|(_, inside)| !inside.is_empty())
+                } else {
+                    !event.keys.is_empty() && ranges.all(|(whole, inside)| whole.within_prefix(b"") == inside)
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::audit::{KeyUse, Outcome};
+
+    fn event(kind: Kind, user: &'static str, keys: &[(&'static str, &'static str)]) -> Event<'static> {
+        let keys = keys.iter().map(|&(key, end)| KeyUse::new("put", key.into(), end.into())).collect();
+        Event { user: Some(user), keys, ..Event::new(kind, "grpc", "Txn", Outcome::Done) }
+    }
+
+    #[test]
+    fn the_first_rule_decides_and_a_skipped_key_hides_no_other() {
+        let text = "\u{feff}# noise\r\nrecord kind=refusal\r\n\r\nskip prefix=leases/ # many\nrecord kind=read prefix=secrets/\nskip user=bot\n";
+        let rules = Rules::parse(text).unwrap();
+        for (event, is_recorded) in [
+            (event(Kind::Write, "a", &[("leases/x", "")]), false),
+            (event(Kind::Write, "a", &[("leases/", "leases0")]), false),
+            (event(Kind::Write, "a", &[("leases/", "z")]), true),
+            (event(Kind::Write, "a", &[("leases/x", ""), ("other", "")]), true),
+            (Event { outcome: Outcome::Refused("no"), ..event(Kind::Write, "a", &[("leases/x", "")]) }, true),
+            (event(Kind::Read, "bot", &[("a", "\0")]), true),
+            (event(Kind::Read, "a", &[("other", "")]), false),
+            (event(Kind::Write, "bot", &[("other", "")]), false),
+            (event(Kind::Admin, "a", &[]), true),
+        ] {
+            assert_eq!(rules.record(&event), is_recorded, "{event:?}");
+        }
+    }
+
+    #[test]
+    fn a_wrong_rule_is_refused_with_its_line() {
+        for wrong in ["log", "skip kind=reads", "skip prefix=", "skip address=host", "skip usr=a", "skip user=\"a\""] {
+            assert!(Rules::parse(&format!("\n{wrong}")).unwrap_err().starts_with("line 2: "), "{wrong}");
+        }
+    }
+}

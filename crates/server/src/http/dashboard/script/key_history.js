@@ -1,0 +1,45 @@
+// This file shows the versions of the chosen key with their authors, also if the key was deleted.
+
+const VERSIONS_MAX = 50;
+
+/** @param {KeyVersion} version */
+function authorOf({ unix_s, user, address, ended_lease, expired }) {
+  const parts = [
+    unix_s && moment(unix_s),
+    ended_lease && `lease ${hex(ended_lease)} ${expired ? "expired" : "was revoked"}`,
+    user && `by ${plain(user)}`,
+    address && `from ${address}`,
+  ];
+  return parts.filter(Boolean).join(", ") || "author unknown";
+}
+
+/**
+ * @param {KeyVersion} version
+ * @param {((value: Uint8Array) => void) | undefined} restore This is absent for the current version.
+ */
+function versionRow(version, restore) {
+  const value = bytesOf(version.value);
+  const text = version.deleted ? element("em", {}, "deleted") : bytesText(kubernetesName(value) || cut(value));
+
+  const button = element("button", {}, "Restore");
+  button.onclick = () => restore?.(value);
+  return row([version.revision, "number"], [text, small(authorOf(version)), ""], [restore && !version.deleted ? button : "", "actions"]);
+}
+
+/**
+ * Reads the versions of a key, and returns their rows, newest first, and a note about those that are missing.
+ * @param {Uint8Array} key
+ * @param {(value: Uint8Array) => void} restore
+ */
+async function readHistory(key, restore) {
+  try {
+    const request = { key: base64(key), limit: VERSIONS_MAX, serializable: isLeaderless };
+    const { versions = [], more, compact_revision } = await call("/v3/quorate/history", request);
+    const rows = versions.map((version, at) => versionRow(version, at ? restore : undefined));
+
+    if (more) return { rows, note: "Older versions are not shown." };
+    return { rows, note: compact_revision ? `Changes before revision ${compact_revision} were compacted.` : "" };
+  } catch (error) {
+    return { rows: [], note: reason(error) };
+  }
+}

@@ -1,0 +1,134 @@
+// This file has the dialog that sets a limit or disconnects clients, and the call that removes limits.
+//
+// It uses `refreshClients` from client_page.js, a later file.
+
+/** These are the times that the dialog offers, in seconds. */
+const REMEDY_TIMES = { 600: "10 minutes", 3600: "1 hour", 86400: "1 day" };
+
+/** @typedef {Pick<Limit, "scope" | "name">} Target */
+
+/** @param {Target} target */
+const targetText = ({ scope = "USER", name }) => `${scope.toLowerCase()}:${shown(bytesOf(name))}`;
+
+/**
+ * Asks all members that the page can reach, and names the others.
+ * @template {keyof Calls} Path
+ * @param {Path} path
+ * @param {Calls[Path]["request"]} body
+ */
+async function askAll(path, body) {
+  /** @type {Calls[Path]["reply"][]} */
+  const replies = [];
+  /** @type {string[]} */
+  const missing = [];
+
+  const asked = [...members.values()].map(async ({ member, base, status }) => {
+    try {
+      if (base === undefined || !status) throw new Refused("The page cannot reach it.");
+      await check(base);
+      replies.push(await ask(base, path, body));
+    } catch (error) {
+      if (member.name) missing.push(`The clients of member ${plain(member.name)} are left out. ${reason(error)}`);
+    }
+  });
+  await Promise.all(asked);
+  return { replies, missing };
+}
+
+/**
+ * Opens the dialog. Its button runs `act`, which returns the text of the result.
+ * @param {{ title: string, hint: string, button: string, endless: string }} texts `endless` labels the choice of no time.
+ * @param {Target[]} targets
+ * @param {(target: Target) => string[]} fieldsFor This returns the fields that apply to a target.
+ * @param {(target: Target, seconds: string) => Promise<string>} act
+ */
+function openRemedy({ title, hint, button, endless }, targets, fieldsFor, act) {
+  say("remedy-title", title);
+  say("remedy-hint", hint);
+  say("remedy-yes", button);
+  say("remedy-failure", "");
+  $("remedy-form").reset();
+
+  const times = [...Object.entries(REMEDY_TIMES), ["0", endless]];
+  $("remedy-time").replaceChildren(...times.map(([value, text]) => element("option", { value }, text)));
+  $("remedy-target").replaceChildren(...targets.map(target => element("option", {}, targetText(target))));
+
+  const target = () => targets[$("remedy-target").selectedIndex];
+  const showFields = () => {
+    const wanted = fieldsFor(target());
+    for (const name of ["requests", "keys", "size", "dry"]) $(`remedy-${name}-label`).hidden = !wanted.includes(name);
+  };
+  $("remedy-target").onchange = showFields;
+  $("remedy-target-label").hidden = $("remedy-time-label").hidden = !targets.length;
+  showFields();
+
+  $("remedy-form").onsubmit = async event => {
+    event.preventDefault();
+    $("remedy-yes").disabled = true;
+    try {
+      say("remedy-result", await act(target(), targets.length ? $("remedy-time").value : "0"));
+      $("remedy").close();
+      refreshClients();
+    } catch (error) {
+      say("remedy-failure", changeFailure(error));
+    }
+    $("remedy-yes").disabled = false;
+  };
+  $("remedy").showModal();
+}
+
+/** @param {Target[]} targets */
+function askLimit(targets) {
+  const hint = "A rate delays calls. A limit on keys or bytes refuses writes that would exceed it. Empty fields change nothing.";
+  /** @param {Target} target */
+  const fieldsFor = ({ scope }) => (scope === "PREFIX" ? ["requests", "keys", "size", "dry"] : ["requests", "dry"]);
+
+  openRemedy({ title: "Set a limit", hint, button: "Set limit", endless: "no end" }, targets, fieldsFor, async (target, seconds) => {
+    /** @type {[Limit["kind"], string, number][]} */
+    const fields = [
+      ["REQUESTS", $("remedy-requests").value, 1],
+      ["KEYS", $("remedy-keys").value, 1],
+      ["BYTES", $("remedy-size").value, 2 ** 20],
+    ];
+    const set = fields
+      .filter(([kind, text]) => text && (kind === "REQUESTS" || target.scope === "PREFIX"))
+      .map(([kind, text, unit]) => ({ ...target, kind, amount: String(Math.round(Number(text) * unit)), dry_run: $("remedy-dry").checked }));
+    if (!set.length) throw new Refused("Give at least one figure.");
+
+    await askHome("/v3/quorate/limit", { set, seconds });
+    return `The limit on ${targetText(target)} is set.`;
+  });
+}
+
+/**
+ * @param {Target[]} targets These are the user and the address of the client, if it has them.
+ * @param {Int64} [id] Without a block, only this connection is closed.
+ */
+function askDisconnect(targets, id) {
+  const hint = "Clients connect again at once. A block refuses all their calls except administration, and never applies to root.";
+  const texts = { title: "Disconnect and block", hint, button: "Disconnect", endless: id ? "no block: close this connection only" : "no block" };
+
+  openRemedy(texts, targets, () => [], async (target, seconds) => {
+    const isBlocked = seconds !== "0";
+    if (isBlocked) await askHome("/v3/quorate/limit", { set: [{ ...target, kind: "BLOCK" }], seconds });
+
+    const field = target?.scope === "ADDRESS" ? "address" : "user";
+    const request = id && !isBlocked ? { id } : { [field]: decoded(bytesOf(target.name)) };
+    const { replies, missing } = await askAll("/v3/quorate/kill", request);
+
+    const closed = replies.reduce((sum, reply) => sum + Number(reply.closed || 0), 0);
+    return [`Closed ${counted(closed, "connection")}.`, ...(isBlocked ? [`${targetText(target)} is blocked.`] : []), ...missing].join(" ");
+  });
+}
+
+/** @param {Target} target */
+function askRemoval(target) {
+  const texts = { title: `Remove all limits of ${targetText(target)}?`, hint: "This also ends its block.", button: "Remove limits", endless: "" };
+
+  openRemedy(texts, [], () => [], async () => {
+    await askHome("/v3/quorate/limit", { remove: [target] });
+    return `The limits of ${targetText(target)} are removed.`;
+  });
+}
+
+$("remedy-no").onclick = () => $("remedy").close();

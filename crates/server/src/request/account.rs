@@ -1,0 +1,265 @@
+//! Gathers who made a call and what it cost, and tells the tables of `activity` and the audit log when the call ends.
+
+use super::{Request, keys};
+use crate::activity::{Client, short_name};
+use crate::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_go_compat::{duration_text, size_text};
+use quorate_member::Stages;
+use quorate_proto::Message;
+use quorate_proto::quoratepb::notable_call::Kind;
+use quorate_proto::quoratepb::{Author, Counts, NotableCall};
+use quorate_store::apply::reply::{OperationAnswer, TxnAnswer};
+use quorate_store::auth::Act;
+use quorate_store::reader::RangeReply;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// A call is listed as slow from this duration on, or from `--warning-unary-request-duration` if that is shorter.
+const SLOW: Duration = Duration::from_millis(100);
+/// A call is listed as large if its request or its reply has this size.
+const LARGE_BYTES: u64 = 1_000_000;
+/// The rankings keep less of a key than this.
+const KEY_BYTES_MAX: usize = 256;
+/// The store's work for visiting a key of a usual length.
+const KEY_WORK: u64 = 160;
+
+/// What the steps of a call have noted for its end.
+#[derive(Default)]
+pub(super) struct Notes {
+    user: OnceLock<Arc<str>>,
+    /// The first key that the call names.
+    key: OnceLock<Bytes>,
+    /// The keys that the call has visited or deleted.
+    keys_touched: AtomicU64,
+    /// The time that the call has waited for limits.
+    delay_microseconds: AtomicU64,
+    /// The store's revision after the call's last change, or the v2 index.
+    pub(super) revision: AtomicI64,
+    /// The lease that the call has granted, or 0.
+    pub(super) granted: AtomicI64,
+    /// Whether the comparisons held, for a transaction and then for each nested one that ran. Only the audit log needs this.
+    pub(super) branches: Mutex<Vec<bool>>,
+}
+
+/// A call that has ended.
+pub(super) struct Ended<'a> {
+    pub(super) method: &'a str,
+    pub(super) outcome: Outcome<'a>,
+    pub(super) started: Instant,
+    /// `None` for a call that lasts as long as its client or other clients want.
+    pub(super) took: Option<Duration>,
+    pub(super) bytes_in: u64,
+    pub(super) bytes_out: u64,
+    /// The part of `bytes_out` that was counted for the connection while it was sent.
+    pub(super) bytes_counted: u64,
+}
+
+impl Request {
+    pub(super) fn client(&self) -> Option<&Client> {
+        Client::of(&self.origin.connection)
+    }
+
+    /// Returns the user that the request has proven. While authentication is off, the name in a certificate stands for the user.
+    pub(super) fn user(&self) -> Option<&Arc<str>> {
+        let certified = || {
+            self.origin
+                .common_name
+                .as_ref()
+                .filter(|name| !name.is_empty() && !self.gate.handle.reader().auth_enabled())
+        };
+        self.notes.user.get().or_else(certified)
+    }
+
+    pub(super) fn note_user(&self, name: &Arc<str>) {
+        self.notes.user.get_or_init(|| name.clone());
+    }
+
+    /// Notes the first key of the act.
+    pub(crate) fn note_act(&self, act: Act<'_>) {
+        if let Some(key) = keys::first(act, KEY_BYTES_MAX) {
+            self.note_key(key);
+        }
+    }
+
+    pub(super) fn note_key(&self, key: Bytes) {
+        let _ = self.notes.key.set(key);
+    }
+
+    pub(crate) fn note_keys_touched(&self, count: u64) {
+        self.notes.keys_touched.fetch_add(count, Relaxed);
+    }
+
+    pub(crate) fn note_range(&self, reply: &RangeReply) {
+        self.note_keys_touched((reply.work / KEY_WORK).max(reply.items.len() as u64));
+    }
+
+    /// Notes the work of a transaction and the branches that it took.
+    pub(crate) fn note_txn(&self, answer: &TxnAnswer) {
+        if self.gate.audit.is_some() {
+            self.notes.branches.lock().push(answer.succeeded);
+        }
+        for operation in &answer.operations {
+            match operation {
+                OperationAnswer::Range(reply) => self.note_range(reply),
+                OperationAnswer::Put(_) => self.note_keys_touched(1),
+                OperationAnswer::DeleteRange(answer) => self.note_keys_touched(answer.deleted.unsigned_abs()),
+                OperationAnswer::Txn(nested) => self.note_txn(nested),
+                OperationAnswer::Nothing => {}
+            }
+        }
+    }
+
+    /// Notes that the call has granted a lease.
+    pub(crate) fn note_grant(&self, lease: i64) {
+        self.notes.granted.store(lease, Relaxed);
+        self.gate.activity.note_lease(self.connection(), lease);
+    }
+
+    pub(super) fn note_delay(&self, delay: Duration) {
+        self.notes.delay_microseconds.store(delay.as_micros() as u64, Relaxed);
+    }
+
+    /// Returns the encoded author for this request's writes.
+    pub(super) fn author(&self) -> Bytes {
+        let socket = self.client().and_then(|client| client.socket);
+        let (mut author, user) = (Vec::with_capacity(32), self.user().map_or("", |user| short_name(user)));
+        Author {
+            unix_s: self.gate.activity.unix_s(),
+            port: socket.map_or(0, |socket| socket.port().into()),
+            ..Author::default()
+        }
+        .encode(&mut author)
+        .expect("a vector grows");
+
+        // These two fields are written by hand, which spares each write two allocations.
+        let mut put = |tag: u8, bytes: &[u8]| {
+            author.push(tag);
+            prost::encoding::encode_varint(bytes.len() as u64, &mut author);
+            author.extend_from_slice(bytes);
+        };
+        if !user.is_empty() {
+            put(0x12, user.as_bytes());
+        }
+        match socket.map(|socket| socket.ip()) {
+            Some(IpAddr::V4(ip)) => put(0x1a, &ip.octets()),
+            Some(IpAddr::V6(ip)) => put(0x1a, &ip.octets()),
+            None => {}
+        }
+        author.into_boxed_slice().into()
+    }
+
+    /// Counts traffic for the connection.
+    pub(crate) fn count(&self, counts: &Counts) {
+        if let Some(client) = self.client() {
+            self.gate.activity.count(client, self.user(), counts);
+        }
+    }
+
+    /// Counts the watchers that a stream has gained or lost.
+    pub(crate) fn count_watchers(&self, change: i64) {
+        if let Some(client) = self.client() {
+            client.watchers.fetch_add(change.cast_unsigned(), Relaxed);
+        }
+    }
+
+    /// Counts a call that has ended, and keeps it if it stood out.
+    pub(super) fn account(&self, call: &Ended<'_>) {
+        self.account_for(self.notes.key.get().map(|key| &key[..]), call);
+    }
+
+    pub(super) fn account_for(&self, key: Option<&[u8]>, call: &Ended<'_>) {
+        let keys_touched = self.notes.keys_touched.load(Relaxed);
+        let counts = Counts { calls: 1, bytes_in: call.bytes_in, bytes_out: call.bytes_out, work: 1 + keys_touched };
+        self.count(&Counts { bytes_out: call.bytes_out - call.bytes_counted, ..counts });
+        if let Some(key) = key {
+            self.gate.activity.count_key(key, &counts);
+        }
+
+        let is_slow = call.took.is_some_and(|took| took >= SLOW.min(self.gate.limits().slow_request));
+        let is_large = call.took.is_some() && call.bytes_in.max(call.bytes_out) >= LARGE_BYTES;
+        if is_slow || is_large || matches!(call.outcome, Outcome::Refused(_)) {
+            self.note_call(key.unwrap_or_default(), call, is_slow);
+        }
+    }
+
+    #[cold]
+    fn note_call(&self, key: &[u8], call: &Ended<'_>, is_slow: bool) {
+        let (kind, cause) = match call.outcome {
+            Outcome::Refused(error) => (Kind::Refused, error.to_owned()),
+            Outcome::Unknown(error) if is_slow => (Kind::Slow, format!("{}; {error}", self.slow_cause(call))),
+            _ if is_slow => (Kind::Slow, self.slow_cause(call)),
+            _ if call.bytes_in > call.bytes_out => (Kind::Large, format!("a request of {}", size_text(call.bytes_in))),
+            _ => (Kind::Large, format!("a reply of {}", size_text(call.bytes_out))),
+        };
+
+        self.gate.activity.note_call(NotableCall {
+            kind: kind as i32,
+            method: call.method.to_owned(),
+            key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
+            connection: self.client().map_or(0, |client| client.id),
+            address: self.client().map_or("", Client::address).to_owned(),
+            user: self.user().map_or("", |user| short_name(user)).to_owned(),
+            microseconds: call.took.map_or(0, |took| took.as_micros() as u64),
+            bytes_in: call.bytes_in,
+            bytes_out: call.bytes_out,
+            cause,
+            ..NotableCall::default()
+        });
+    }
+
+    /// Names the step in which a slow call spent the most time.
+    fn slow_cause(&self, call: &Ended<'_>) -> String {
+        let delay = Duration::from_micros(self.notes.delay_microseconds.load(Relaxed));
+        let rest = call.took.unwrap_or_default().saturating_sub(delay);
+        if delay > rest {
+            return format!("a limit delayed it for {}", rounded(delay));
+        }
+
+        let command = self.command.load(Relaxed);
+        let keys_touched = self.notes.keys_touched.load(Relaxed);
+        let Stages { queue, log, apply } = self.gate.handle.stages(command, call.started + delay);
+        let steps = [
+            (queue, "in the queue for the log"),
+            (log, "for the disks of a quorum"),
+            (apply, "for the store to apply it"),
+        ];
+        let longest = steps.into_iter().filter_map(|(time, step)| Some((time?, step))).max();
+
+        match longest {
+            Some((time, step)) if command != 0 && time > rest / 3 => format!("it waited {} {step}", rounded(time)),
+            _ if self.gate.handle.status().leader == 0 => "there was no leader".to_owned(),
+            _ if command != 0 && apply.is_none() => "the cluster had not committed it yet".to_owned(),
+            _ if keys_touched >= 1_000 || call.bytes_out >= LARGE_BYTES => {
+                format!("it visited {keys_touched} keys and sent {}", size_text(call.bytes_out))
+            }
+            _ => "it waited for other calls, the leader or its client".to_owned(),
+        }
+    }
+
+    /// Returns the audit log if it could record a call of this kind and outcome.
+    pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
+        let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
+        self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
+    }
+
+    /// Adds the sender and the revision to an event, and records it.
+    pub(super) fn audit(&self, log: &AuditLog, event: Event<'_>) {
+        let client = self.client();
+        log.record(&Event {
+            connection: client.map_or(0, |client| client.id),
+            address: client.map_or("", Client::address),
+            ip: client.and_then(Client::ip),
+            user: self.user().map(|user| &**user),
+            revision: self.notes.revision.load(Relaxed),
+            ..event
+        });
+    }
+}
+
+fn rounded(time: Duration) -> String {
+    duration_text(Duration::from_millis(time.as_millis() as u64))
+}

@@ -1,0 +1,205 @@
+//! Applies the operator's limits to an authorized call: a rate delays it, and a block refuses it.
+//!
+//! Administration always passes, so no limit can keep an operator from removing it. A block never applies to a user with the role root.
+
+use super::throttle::Throttle;
+use super::{Authorized, Gate, keys};
+use crate::activity::Client;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use quorate_net::beat;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::limit::{Kind, Scope};
+use quorate_proto::quoratepb::{Counts, LimitChange, LimitStatus};
+use quorate_store::auth::{Act, cluster_caller};
+use quorate_store::meta::limits::{has_ended, is_same_limit};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Clients retry after the code `Unavailable`, so they come back by themselves when the cause has gone.
+const BLOCKED: Status =
+    Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: an operator has blocked this user or address") };
+const UNAUDITED: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
+};
+
+/// The wait of a call that is not admitted at once, or its refusal.
+pub(crate) type Admission = BoxFuture<'static, Result<(), Status>>;
+
+/// What a call asks of the cluster, as far as limits are concerned.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    /// The call renews or releases something that the client holds. Only a block stops it.
+    Upkeep,
+    Read,
+    Write,
+}
+
+impl Authorized {
+    /// Returns `None` if the act may go on at once.
+    pub(crate) fn admit(&self, act: Act<'_>) -> Option<Admission> {
+        let demand = match act {
+            Act::Txn(_) if self.request.reads_only.load(Relaxed) => Demand::Read,
+            Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => Demand::Read,
+            Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
+            Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => Demand::Write,
+            Act::Contend { .. } | Act::Proclaim { .. } => Demand::Write,
+            Act::LeaseRenew(_) | Act::LeaseRevoke(_) | Act::Unlock(_) | Act::Resign(_) => Demand::Upkeep,
+            Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
+            Act::Call(_) | Act::Members | Act::Unknown => return None,
+        };
+        self.admit_demand(demand, act)
+    }
+
+    /// Works like [`Self::admit`], and takes only the keys from the act.
+    pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+        let (gate, client) = (self.gate(), self.request.client());
+        if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
+            // The first call may wait for a long time, and operators must see its user meanwhile.
+            client.uses_data.store(true, Relaxed);
+            gate.activity.count(client, self.request.user(), &Counts::default());
+        }
+
+        if gate.handle.reader().limits_mark() == 0 { self.unaudited(demand) } else { self.admit_limited(demand, act) }
+    }
+
+    fn unaudited(&self, demand: Demand) -> Option<Admission> {
+        let is_refused =
+            demand == Demand::Write && self.gate().audit.as_ref().is_some_and(|audit| audit.refuses_writes());
+        is_refused.then(|| ready(Err(UNAUDITED)).boxed())
+    }
+
+    fn admit_limited(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+        let gate = self.gate();
+        if self.is_blocked() {
+            return Some(ready(Err(BLOCKED)).boxed());
+        }
+        if demand == Demand::Upkeep {
+            return None;
+        }
+
+        let (throttles, now_unix_s) = (gate.throttles.current(self.reader()), gate.activity.unix_s());
+        let (user, ip) = (self.request.user().map(|user| &**user), self.request.client().and_then(Client::ip));
+        let applies = |throttle: &&Arc<Throttle>| {
+            let is_named = match throttle.limit.scope() {
+                Scope::Prefix => keys::any(act, &mut |key, end| keys::overlaps(key, end, &throttle.limit.name)),
+                Scope::User | Scope::Address => throttle.names(user, ip),
+            };
+            is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
+        };
+
+        // A call that waits for one limit takes nothing from the next ones yet.
+        let mut ahead = Vec::new();
+        for throttle in throttles.iter().filter(applies) {
+            if throttle.limit.dry_run {
+                throttle.hits.fetch_add(u64::from(!throttle.try_pass()), Relaxed);
+            } else if !ahead.is_empty() || !throttle.try_pass() {
+                ahead.push(throttle.clone());
+            }
+        }
+        if ahead.is_empty() { self.unaudited(demand) } else { Some(self.clone().wait_for(ahead, demand).boxed()) }
+    }
+
+    async fn wait_for(self, throttles: Vec<Arc<Throttle>>, demand: Demand) -> Result<(), Status> {
+        let (gate, began) = (self.gate(), Instant::now());
+        gate.metrics.counts.calls_limited.increment();
+        let _noted = scopeguard::guard((), |()| self.request.note_delay(began.elapsed()));
+
+        let refresh = || {
+            gate.throttles.current(self.reader());
+            gate.activity.unix_s()
+        };
+        let passing = async {
+            for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
+                throttle.hits.fetch_add(1, Relaxed);
+                throttle.pass(self.connection().number(), refresh).await;
+            }
+            Ok(())
+        };
+        self.request.unless_stopped(passing).await?;
+
+        match self.unaudited(demand) {
+            _ if self.is_blocked() => Err(BLOCKED),
+            Some(refusal) => refusal.await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether a block names the caller, and counts the call for that block.
+    fn is_blocked(&self) -> bool {
+        let gate = self.gate();
+        let block =
+            self.request.client().and_then(|client| gate.block_of(self.request.user().map(|user| &**user), client));
+        block.is_some_and(|block| {
+            block.hits.fetch_add(1, Relaxed);
+            gate.metrics.counts.calls_limited.increment();
+            true
+        })
+    }
+}
+
+impl Gate {
+    /// Returns whether a name is that of a user with the role root, or of the v2 API's user root.
+    pub(crate) fn is_root(&self, user: &str) -> bool {
+        user == "v2/root" || self.handle.reader().auth().user(user).is_some_and(|user| user.is_root())
+    }
+
+    fn block_of(&self, user: Option<&str>, client: &Client) -> Option<Arc<Throttle>> {
+        let throttles = self.throttles.current(self.handle.reader());
+        let mut blocks = throttles.iter().filter(|throttle| throttle.limit.kind() == Kind::Block);
+        let block = blocks.find(|block| block.names(user, client.ip()) && block.is_in_force(self.activity.unix_s()))?;
+        (!user.is_some_and(|user| self.is_root(user))).then(|| block.clone())
+    }
+
+    /// Returns the limits that are in force, each with its hits at this member.
+    pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
+        let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
+        let mut statuses = self.handle.reader().limits();
+        statuses.retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(limit.until_unix_s, now_unix_s)));
+
+        for LimitStatus { limit, hits, .. } in &mut statuses {
+            let is_own =
+                |throttle: &&Arc<Throttle>| limit.as_ref().is_some_and(|limit| is_same_limit(limit, &throttle.limit));
+            *hits += throttles.iter().find(is_own).map_or(0, |throttle| throttle.hits.load(Relaxed));
+        }
+        statuses
+    }
+
+    /// Closes the connections of blocked clients, and as the leader removes the limits that have ended. Runs forever.
+    pub(crate) async fn keep_limits(self: Arc<Self>) {
+        loop {
+            beat::next(Duration::from_millis(500)).await;
+            if self.handle.reader().limits_mark() == 0 {
+                continue;
+            }
+            let limits: Vec<_> = self.handle.reader().limits().into_iter().filter_map(|status| status.limit).collect();
+            if limits.iter().any(|limit| limit.kind() == Kind::Block) {
+                self.close_blocked();
+            }
+
+            let now_unix_s = self.activity.unix_s();
+            if self.handle.is_leader() && limits.iter().any(|limit| has_ended(limit.until_unix_s, now_unix_s)) {
+                // If this fails, the next round tries again.
+                let change = Box::new(LimitChange { now_unix_s, ..LimitChange::default() });
+                let _ = self.handle.propose(Some(cluster_caller()), Operation::LimitChange(change)).await;
+            }
+        }
+    }
+
+    /// Ends the watches and waiting calls that blocked clients began before their block. A connection that was opened later stays,
+    /// so that its client is told why its calls fail.
+    fn close_blocked(&self) {
+        for connection in self.activity.connections() {
+            let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {
+                continue;
+            };
+            if self.block_of(client.user().as_deref(), client).is_some_and(|block| client.opened <= block.began) {
+                connection.close("an operator has blocked its user or address");
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The keys that an act names, for the limits on prefixes and for the rankings.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_store::auth::Act;
+
+/// A test of a key and its range end.
+type Test<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
+
+/// Returns whether the test holds for any key or range of the act. Both branches of a transaction count.
+pub(super) fn any(act: Act<'_>, test: &mut Test<'_>) -> bool {
+    match act {
+        Act::Range(range) => test(&range.key, &range.range_end),
+        Act::Put(put) => test(&put.key, b""),
+        Act::DeleteRange(delete) => test(&delete.key, &delete.range_end),
+        Act::Txn(txn) => any_of_txn(txn, test),
+        Act::Watch { key, range_end } | Act::Inspect { key, range_end } => test(key, range_end),
+        Act::Contend { name, .. } | Act::Observe(name) => test(&[name, b"/"].concat(), b""),
+        Act::Unlock(key) | Act::Resign(key) | Act::Proclaim { key, .. } => test(key, b""),
+        _ => false,
+    }
+}
+
+fn any_of_txn(txn: &TxnRequest, test: &mut Test<'_>) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure).filter_map(|operation| operation.request.as_ref());
+    let in_operations = operations.any(|operation| match operation {
+        Request::RequestRange(range) => any(Act::Range(range), test),
+        Request::RequestPut(put) => any(Act::Put(put), test),
+        Request::RequestDeleteRange(delete) => any(Act::DeleteRange(delete), test),
+        Request::RequestTxn(nested) => any_of_txn(nested, test),
+    });
+    in_operations || txn.compare.iter().any(|compare| test(&compare.key, &compare.range_end))
+}
+
+/// Returns the first key of an act. Unless it is shared with the request, it is cut to `bytes_max`.
+pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
+    match act {
+        Act::Range(range) => Some(range.key.clone()),
+        Act::Put(put) => Some(put.key.clone()),
+        _ => {
+            let mut first = None;
+            any(act, &mut |key, _| {
+                first = Some(Bytes::copy_from_slice(&key[..key.len().min(bytes_max)]));
+                true
+            });
+            first
+        }
+    }
+}
+
+/// Returns whether a key or range holds any key with the prefix.
+pub(super) fn overlaps(key: &[u8], range_end: &[u8], prefix: &[u8]) -> bool {
+    key.starts_with(prefix) || (key < prefix && (range_end == [0] || range_end > prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_overlaps_a_prefix_only_if_it_can_hold_one_of_its_keys() {
+        let overlaps = |key: &str, end: &str| overlaps(key.as_bytes(), end.as_bytes(), b"m/");
+        assert!(
+            overlaps("m/", "")
+                && overlaps("m/a", "z")
+                && overlaps("a", "z")
+                && overlaps("", "\0")
+                && overlaps("a", "m/\0")
+        );
+        assert!(!overlaps("a", "") && !overlaps("a", "m/") && !overlaps("m0", "\0") && !overlaps("m", ""));
+    }
+}

@@ -1,0 +1,161 @@
+//! This member's side of the limits on requests and of the blocks. The limits themselves are replicated in the store.
+//!
+//! A rate delays calls, because etcd's clients do not retry a call that is refused for its rate. The calls that wait take turns by
+//! connection, so a modest client waits little even if it shares a limit with a flood. A call that gives up uses none of the rate.
+
+use super::fair_queue::FairQueue;
+use parking_lot::{Mutex, RwLock};
+use quorate_proto::quoratepb::Limit;
+use quorate_proto::quoratepb::limit::{Kind, Scope};
+use quorate_store::meta::limits::{has_ended, is_same_limit};
+use quorate_store::reader::StoreReader;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// A rate that was not used for this long may be made up for at once.
+const BURST: Duration = Duration::from_millis(100);
+/// The longest sleep of the next call in line, after which it sees whether the limit has changed.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// The capacity of the queue, which one call takes whole. It is large so that the queue can divide it among its connections.
+const TURN: u64 = 1 << 16;
+
+/// The throttles for the store's limits.
+#[derive(Default)]
+pub(super) struct Throttles(RwLock<Current>);
+
+#[derive(Default)]
+struct Current {
+    /// The store's mark of the limits at the time when `throttles` was made.
+    mark: u64,
+    throttles: Arc<[Arc<Throttle>]>,
+}
+
+/// The state of one limit on requests, or of one block.
+pub(super) struct Throttle {
+    /// Its amount and its end are those of the first version of the limit. `pace` has the current ones.
+    pub(super) limit: Limit,
+    /// When this member learned of the limit.
+    pub(super) began: Instant,
+    ip: Option<IpAddr>,
+    pace: Mutex<Pace>,
+    queue: Arc<FairQueue>,
+    waiting: AtomicUsize,
+    pub(super) hits: AtomicU64,
+}
+
+struct Pace {
+    /// Calls per second.
+    rate: u64,
+    until_unix_s: i64,
+    is_removed: bool,
+    /// The earliest time of the next call.
+    next: Instant,
+}
+
+impl Throttles {
+    /// Returns the throttles for the limits that the store has now.
+    pub(super) fn current(&self, reader: &StoreReader) -> Arc<[Arc<Throttle>]> {
+        let mark = reader.limits_mark();
+        if let Some(current) = Some(self.0.read()).filter(|current| current.mark == mark) {
+            return current.throttles.clone();
+        }
+
+        // A limit that only changed keeps its throttle, and with it the calls that wait.
+        let mut current = self.0.write();
+        let limits = reader.limits().into_iter().filter_map(|status| status.limit);
+        let throttles = limits.filter(|limit| matches!(limit.kind(), Kind::Requests | Kind::Block)).map(|limit| {
+            let known = current.throttles.iter().find(|known| is_same_limit(&known.limit, &limit));
+            let throttle = known.cloned().unwrap_or_else(|| Arc::new(Throttle::new(limit.clone())));
+            let mut pace = throttle.pace.lock();
+            (pace.rate, pace.until_unix_s) = (limit.amount, limit.until_unix_s);
+            drop(pace);
+            throttle
+        });
+        let throttles: Arc<[_]> = throttles.collect();
+
+        for old in current.throttles.iter().filter(|old| !throttles.iter().any(|new| Arc::ptr_eq(old, new))) {
+            old.pace.lock().is_removed = true;
+        }
+        *current = Current { mark, throttles: throttles.clone() };
+        throttles
+    }
+}
+
+impl Throttle {
+    fn new(limit: Limit) -> Self {
+        let ip = str::from_utf8(&limit.name).ok().and_then(|name| name.parse().ok());
+        let pace =
+            Pace { rate: limit.amount, until_unix_s: limit.until_unix_s, is_removed: false, next: Instant::now() };
+        Self {
+            limit,
+            began: Instant::now(),
+            ip,
+            pace: Mutex::new(pace),
+            queue: FairQueue::new(TURN),
+            waiting: AtomicUsize::new(0),
+            hits: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns whether the limit names this user or this address.
+    pub(super) fn names(&self, user: Option<&str>, ip: Option<IpAddr>) -> bool {
+        match self.limit.scope() {
+            Scope::User => user.is_some_and(|user| user.as_bytes() == self.limit.name),
+            Scope::Address => ip.is_some() && ip == self.ip,
+            Scope::Prefix => false,
+        }
+    }
+
+    pub(super) fn is_in_force(&self, now_unix_s: i64) -> bool {
+        let pace = self.pace.lock();
+        !pace.is_removed && !has_ended(pace.until_unix_s, now_unix_s)
+    }
+
+    /// Lets a call pass if the rate has room and no other call waits.
+    pub(super) fn try_pass(&self) -> bool {
+        self.waiting.load(Relaxed) == 0 && self.pace.lock().take(Instant::now()).is_ok()
+    }
+
+    /// Waits until a call may pass. `refresh` follows the store's limits, and returns the time of day.
+    pub(super) async fn pass(&self, connection: u32, refresh: impl Fn() -> i64) {
+        self.waiting.fetch_add(1, Relaxed);
+        let _waiting = scopeguard::guard((), |()| {
+            self.waiting.fetch_sub(1, Relaxed);
+        });
+
+        let _turn = self.queue.acquire(connection, TURN).await;
+        while self.is_in_force(refresh()) {
+            let Err(wait) = self.pace.lock().take(Instant::now()) else { return };
+            tokio::time::sleep(wait.min(SLEEP_MAX)).await;
+        }
+    }
+}
+
+impl Pace {
+    /// Takes the time of one call, or returns how long that call must wait.
+    fn take(&mut self, now: Instant) -> Result<(), Duration> {
+        if self.next > now {
+            return Err(self.next - now);
+        }
+        let interval = Duration::from_nanos(1_000_000_000 / self.rate.max(1));
+        self.next = self.next.max(now.checked_sub(BURST).unwrap_or(now)) + interval;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_holds_with_coarse_timers_and_saves_up_little() {
+        let began = Instant::now();
+        let mut pace = Pace { rate: 5_000, until_unix_s: 0, is_removed: false, next: began };
+        let mut passed_at = |ms| std::iter::from_fn(|| pace.take(began + Duration::from_millis(ms)).ok()).count();
+
+        assert_eq!((0..=1_000).step_by(10).map(&mut passed_at).sum::<usize>(), 5_001);
+        assert_eq!(passed_at(60_000), 501);
+    }
+}

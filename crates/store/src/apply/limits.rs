@@ -1,0 +1,71 @@
+//! Refuses a write that would take a prefix beyond a limit on its keys or bytes.
+//!
+//! Only growth is refused. So a prefix that is above its limit can still be changed and emptied. The check runs in the apply loop, so
+//! concurrent writes through different members cannot exceed a limit together.
+
+use crate::apply::txn::Step;
+use crate::error::Error;
+use crate::kv::range::KeyRange;
+use crate::meta::limits::Tracked;
+use crate::mvcc::state::{State, visible};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+/// The most keys that one check visits to find the room that a transaction's deletions make. A refused transaction deletes nothing, so
+/// a client could otherwise repeat a long walk at no cost.
+const VISITS_MAX: usize = 10_000;
+
+/// Checks the steps of a write against all limits, and counts each limit that they exceed.
+pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> {
+    let (mut outcome, mut visits_left, mut dry_visits_left) = (Ok(()), VISITS_MAX, VISITS_MAX);
+    for position in 0..state.limits.0.len() {
+        let tracked = &state.limits.0[position];
+        if !tracked.bounds_storage() {
+            continue;
+        }
+
+        // A dry run must not use up the visits of the real limits.
+        let is_dry_run = tracked.limit.dry_run;
+        if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
+            state.limits.0[position].hits += 1;
+            outcome = if is_dry_run { outcome } else { Err(Error::OverLimit) };
+        }
+    }
+    outcome
+}
+
+fn exceeds(state: &State, tracked: &Tracked, steps: &[Step<'_>], visits_left: &mut usize) -> bool {
+    let (mut added, mut freed) = (0, 0);
+    let mut counted = BTreeSet::new();
+    for step in steps {
+        let Step::Put(put) = step else { continue };
+        if put.key.starts_with(&tracked.limit.name) {
+            let before =
+                visible(state.index.get(&put.key), state.revision).map(|version| version.stored_bytes(&put.key));
+            let after = if put.ignore_value { before } else { Some((put.key.len() + put.value.len()) as u64) };
+            added += tracked.weight(&put.key, after);
+            if counted.insert(put.key.clone()) {
+                freed += tracked.weight(&put.key, before);
+            }
+        }
+    }
+
+    let room = tracked.limit.amount.saturating_sub(tracked.used);
+    let fits = |freed: u64| added <= freed.saturating_add(room);
+    for step in steps {
+        let Step::DeleteRange(delete) = step else { continue };
+        let deleted = KeyRange::new(delete.key.clone(), delete.range_end.clone());
+        state.index.walk_live(&deleted.within_prefix(&tracked.limit.name), &mut |key, versions| {
+            if fits(freed) || *visits_left == 0 {
+                return ControlFlow::Break(());
+            }
+            *visits_left -= 1;
+            if counted.insert(Bytes::copy_from_slice(key)) {
+                freed += tracked.weight(key, versions.last().map(|version| version.stored_bytes(key)));
+            }
+            ControlFlow::Continue(())
+        });
+    }
+    !fits(freed)
+}

@@ -1,0 +1,109 @@
+//! The limits that operators have set, and the keys and bytes that each limited prefix holds.
+//!
+//! The store enforces only the limits on keys and bytes (see `apply/limits.rs`). Each member enforces rates and blocks itself. The store
+//! has no clock, so a limit that has ended stays until a command removes it.
+
+use crate::error::Error;
+use quorate_proto::quoratepb::limit::Kind;
+use quorate_proto::quoratepb::{Limit, LimitChange, LimitStatus};
+
+/// The most limits in a cluster. While there are any, each call is compared with all of them.
+pub const LIMITS_MAX: usize = 256;
+
+/// Returns whether two limits differ at most in their amount and their end.
+pub fn is_same_limit(one: &Limit, other: &Limit) -> bool {
+    has_same_target(one, other) && one.kind == other.kind && one.dry_run == other.dry_run
+}
+
+/// Returns whether a limit has ended by this time of day.
+pub fn has_ended(until_unix_s: i64, now_unix_s: i64) -> bool {
+    until_unix_s != 0 && until_unix_s <= now_unix_s
+}
+
+fn has_same_target(one: &Limit, other: &Limit) -> bool {
+    one.scope == other.scope && one.name == other.name
+}
+
+/// A limit with its figures.
+pub(crate) struct Tracked {
+    pub(crate) limit: Limit,
+    /// The keys or bytes that the prefix holds; 0 for other kinds of limits.
+    pub(crate) used: u64,
+    /// The number of writes that exceeded the limit since this store was opened. It is not part of the replicated state.
+    pub(crate) hits: u64,
+}
+
+impl Tracked {
+    fn new(limit: &Limit) -> Self {
+        // The name may be a slice of a whole log entry, which must not stay in memory.
+        Self { limit: Limit { name: limit.name.to_vec().into(), ..*limit }, used: 0, hits: 0 }
+    }
+
+    /// Returns whether the limit bounds what its prefix stores.
+    pub(crate) fn bounds_storage(&self) -> bool {
+        matches!(self.limit.kind(), Kind::Bytes | Kind::Keys)
+    }
+
+    /// Returns how much a key counts toward this limit. `bytes` is the size of key and value, or `None` if the key does not exist.
+    pub(crate) fn weight(&self, key: &[u8], bytes: Option<u64>) -> u64 {
+        match (self.limit.kind(), bytes) {
+            (Kind::Bytes, Some(bytes)) if key.starts_with(&self.limit.name) => bytes,
+            (Kind::Keys, Some(_)) if key.starts_with(&self.limit.name) => 1,
+            _ => 0,
+        }
+    }
+}
+
+/// All limits, oldest first.
+#[derive(Default)]
+pub(crate) struct Limits(pub(crate) Vec<Tracked>);
+
+impl Limits {
+    /// Loads the limits of a checkpoint. The caller must count their prefixes.
+    pub(crate) fn load(records: &[Limit]) -> Self {
+        Self(records.iter().map(Tracked::new).collect())
+    }
+
+    pub(crate) fn record(&self) -> Vec<Limit> {
+        self.0.iter().map(|tracked| tracked.limit.clone()).collect()
+    }
+
+    pub(crate) fn statuses(&self) -> Vec<LimitStatus> {
+        let status = |Tracked { limit, used, hits }: &Tracked| LimitStatus {
+            limit: Some(limit.clone()),
+            used: *used,
+            hits: *hits,
+        };
+        self.0.iter().map(status).collect()
+    }
+
+    /// Applies a change, and returns the limits that it removed or replaced. The new limits come last, and the caller must count their
+    /// prefixes. A real limit replaces a dry run, but a dry run never lifts a real limit.
+    pub(crate) fn change(&mut self, change: &LimitChange) -> Result<Vec<Limit>, Error> {
+        let is_over = |old: &Limit| has_ended(old.until_unix_s, change.now_unix_s);
+        let replaces = |new: &Limit, old: &Limit| {
+            has_same_target(new, old) && new.kind == old.kind && (old.dry_run || !new.dry_run)
+        };
+        let goes = |old: &Limit| {
+            is_over(old)
+                || change.remove.iter().any(|target| has_same_target(target, old))
+                || change.set.iter().any(|new| replaces(new, old))
+        };
+
+        if self.0.iter().filter(|tracked| !goes(&tracked.limit)).count() + change.set.len() > LIMITS_MAX {
+            return Err(Error::TooManyLimits);
+        }
+
+        let gone = self.0.extract_if(.., |tracked| goes(&tracked.limit));
+        let removed = gone.map(|tracked| tracked.limit).filter(|old| !is_over(old)).collect();
+        self.0.extend(change.set.iter().map(Tracked::new));
+        Ok(removed)
+    }
+
+    /// Records that the size of a key has changed. Each size is `None` if the key does not exist.
+    pub(crate) fn note(&mut self, key: &[u8], before: Option<u64>, after: Option<u64>) {
+        for tracked in &mut self.0 {
+            tracked.used = tracked.used + tracked.weight(key, after) - tracked.weight(key, before);
+        }
+    }
+}

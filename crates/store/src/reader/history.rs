@@ -1,0 +1,73 @@
+//! Lists the versions of one key with their authors.
+
+use super::StoreReader;
+use crate::error::Error;
+use crate::mvcc::state::decode_key_value;
+use crate::storage::key_index::Version;
+use crate::storage::revlog::Record;
+use core::net::{IpAddr, SocketAddr};
+use prost::Message;
+use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::quoratepb::{Author, HistoryRequest, HistoryResponse, KeyVersion};
+
+/// The most versions in one response, and the bytes after which it takes no further version.
+const VERSIONS_MAX: usize = 1_000;
+const BYTES_MAX: usize = 1 << 20;
+
+impl StoreReader {
+    /// Returns the versions that compaction has left, newest first. The header holds only the revision. Reads from disk.
+    pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
+        let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
+        let state = self.core.state.read();
+        let kept = uncompacted(state.index.get(&request.key), state.compact_revision);
+        let end = kept.partition_point(|version| request.before <= 0 || version.main < request.before);
+
+        // A transaction can write a key twice. The next request begins before a revision, so a page must not end within one.
+        let (mut wanted, mut bytes) = (Vec::<Version>::new(), 0);
+        for version in kept[..end].iter().rev() {
+            if (wanted.len() >= limit || bytes >= BYTES_MAX)
+                && wanted.last().is_some_and(|last| last.main != version.main)
+            {
+                break;
+            }
+            bytes += version.location.length as usize;
+            wanted.push(*version);
+        }
+
+        let header = Some(ResponseHeader { revision: state.revision, ..ResponseHeader::default() });
+        let (view, compact_revision) = (state.view.clone(), state.compact_revision.max(0));
+        drop(state);
+
+        let read = |version: &Version| describe(view.read(version.location).map_err(|error| self.core.broken(&error))?);
+        let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
+        Ok(HistoryResponse { header, versions, more: wanted.len() < end, compact_revision })
+    }
+}
+
+/// Returns the versions that a compaction keeps. The index may still hold older ones, since compaction runs in the background.
+fn uncompacted(versions: &[Version], compact_revision: i64) -> &[Version] {
+    let later = versions.partition_point(|version| version.main <= compact_revision);
+    let keeps_last = versions[..later].last().is_some_and(|last| !last.is_deletion() || last.main == compact_revision);
+    &versions[later - usize::from(keeps_last)..]
+}
+
+fn describe(record: Record) -> Result<KeyVersion, Error> {
+    let pair = decode_key_value(record.key_value)?;
+    let author = Author::decode(record.author).unwrap_or_default();
+
+    let ip = <[u8; 4]>::try_from(&author.ip[..]).map(IpAddr::from);
+    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&author.ip[..]).map(IpAddr::from));
+    Ok(KeyVersion {
+        revision: record.revision.main,
+        deleted: record.deletion,
+        value: pair.value,
+        create_revision: pair.create_revision,
+        version: pair.version,
+        lease: pair.lease,
+        unix_s: author.unix_s,
+        user: author.user,
+        address: ip.map(|ip| SocketAddr::new(ip, author.port as u16).to_string()).unwrap_or_default(),
+        ended_lease: author.ended_lease,
+        expired: author.expired,
+    })
+}

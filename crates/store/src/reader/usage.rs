@@ -1,0 +1,111 @@
+//! Adds up the keys, bytes and history of each folder below a prefix.
+//!
+//! The walk releases the lock between turns, so under writes the figures are not those of one revision.
+
+use super::StoreReader;
+use crate::kv::range::KeyRange;
+use crate::mvcc::state::{TURN_WORK, key_work};
+use crate::storage::key_index::Version;
+use bytes::Bytes;
+use quorate_proto::quoratepb::{PrefixUsage, UsageResponse};
+use std::cmp::Reverse;
+use std::ops::ControlFlow;
+
+/// The most folders in a response.
+const ENTRIES_MAX: usize = 500;
+/// A slash that comes later than this in a key makes no folder. This bounds the size of a response.
+const NAME_BYTES_MAX: usize = 1_024;
+
+/// The figures that a walk has gathered.
+#[derive(Default)]
+struct Folders {
+    /// The largest folders so far. The last entry is the one that the walk is in.
+    largest: Vec<PrefixUsage>,
+    /// The keys that are in no folder.
+    loose: PrefixUsage,
+    total: PrefixUsage,
+    omitted: u64,
+}
+
+impl StoreReader {
+    /// Returns the largest folders below a prefix, largest first. This visits every key there, so do not call it on a network thread.
+    pub fn usage(&self, prefix: &Bytes) -> UsageResponse {
+        let mut folders = Folders::default();
+        let mut range = KeyRange::of_prefix(prefix);
+        loop {
+            let (mut work, mut resume) = (0, None);
+            self.core.state.read().index.walk(&range, &mut |key, versions| {
+                if work >= TURN_WORK {
+                    resume = Some(Bytes::copy_from_slice(key));
+                    return ControlFlow::Break(());
+                }
+                work += key_work(key) + versions.len() as u64;
+                folders.add(folder_of(key, prefix.len()), &usage_of(key, versions));
+                ControlFlow::Continue(())
+            });
+
+            let Some(next) = resume else { return folders.finish(prefix) };
+            range.start = next;
+        }
+    }
+}
+
+/// Returns the start of a key up to the first slash after the prefix. A slash right after the prefix is passed over, so that the folders
+/// below "" and "/registry" are "/registry/" and "/registry/pods/".
+fn folder_of(key: &[u8], prefix_bytes: usize) -> Option<&[u8]> {
+    let rest = key.get(prefix_bytes + 1..key.len().min(NAME_BYTES_MAX))?;
+    Some(&key[..prefix_bytes + 2 + rest.iter().position(|&byte| byte == b'/')?])
+}
+
+fn usage_of(key: &[u8], versions: &[Version]) -> PrefixUsage {
+    let current = versions.last().filter(|version| !version.is_deletion());
+    let old = &versions[..versions.len() - usize::from(current.is_some())];
+    PrefixUsage {
+        prefix: Bytes::new(),
+        keys: u64::from(current.is_some()),
+        bytes: current.map_or(0, |version| version.stored_bytes(key)),
+        old_versions: old.len() as u64,
+        old_bytes: old.iter().map(|version| u64::from(version.location.length)).sum(),
+    }
+}
+
+fn add(sum: &mut PrefixUsage, part: &PrefixUsage) {
+    sum.keys += part.keys;
+    sum.bytes += part.bytes;
+    sum.old_versions += part.old_versions;
+    sum.old_bytes += part.old_bytes;
+}
+
+impl Folders {
+    /// Adds one key. The keys of a folder come in a row, so only the last entry can still grow.
+    fn add(&mut self, folder: Option<&[u8]>, key: &PrefixUsage) {
+        add(&mut self.total, key);
+        let Some(folder) = folder else { return add(&mut self.loose, key) };
+
+        match self.largest.last_mut() {
+            Some(last) if last.prefix == folder => add(last, key),
+            _ => {
+                if self.largest.len() >= 2 * ENTRIES_MAX {
+                    self.keep_largest();
+                }
+                self.largest.push(PrefixUsage { prefix: Bytes::copy_from_slice(folder), ..*key });
+            }
+        }
+    }
+
+    fn keep_largest(&mut self) {
+        self.largest.sort_by_key(|entry| Reverse(entry.bytes + entry.old_bytes));
+        self.omitted += self.largest.len().saturating_sub(ENTRIES_MAX) as u64;
+        self.largest.truncate(ENTRIES_MAX);
+    }
+
+    fn finish(mut self, prefix: &Bytes) -> UsageResponse {
+        if self.loose.keys + self.loose.old_versions > 0 {
+            self.largest.push(PrefixUsage { prefix: prefix.clone(), ..self.loose });
+        }
+        self.keep_largest();
+
+        let total = Some(PrefixUsage { prefix: prefix.clone(), ..self.total });
+        UsageResponse { header: None, entries: self.largest, total, omitted: self.omitted }
+    }
+}

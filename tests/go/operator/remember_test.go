@@ -1,0 +1,210 @@
+package operator
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+const stamp = `\d{4}-\d\d-\d\dT[\d:]{8}Z`
+
+func TestAuthorsSurviveRestartsAndAreInTheBackup(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3, "--bcrypt-cost=4")
+	d := &desk{t: t, server: c.Members[0]}
+	d.addUsers("anna", "ben")
+	anna, ben := connect(t, c.Members[1], "anna", "127.0.0.2"), connect(t, c.Members[2], "ben", "127.0.0.3")
+
+	// The first write reaches the backup in a copy of the store, and the others in its log.
+	put(t, anna, "app/k", "1")
+	backup := t.TempDir()
+	d.await("backup start "+backup, backup)
+	_, err := ben.Txn(t.Context()).Then(clientv3.OpDelete("app/", clientv3.WithPrefix())).Commit()
+	Must(t, err)
+	revoked, err := anna.Grant(t.Context(), 600)
+	Must(t, err)
+	put(t, anna, "app/k", "2", clientv3.WithLease(revoked.ID))
+	_, err = ben.Revoke(t.Context(), revoked.ID)
+	Must(t, err)
+	expired, err := anna.Grant(t.Context(), 4)
+	Must(t, err)
+	put(t, anna, "app/k", "3", clientv3.WithLease(expired.ID))
+
+	lines := []string{
+		`^revision 2: "1" \(` + stamp + `, by anna, from 127.0.0.2:\d+\)$`,
+		`^revision 3: deleted \(` + stamp + `, by ben, from 127.0.0.3:\d+\)$`,
+		fmt.Sprintf(`^revision 5: deleted \(%s, lease %016x was revoked, by ben, from `, stamp, revoked.ID),
+		fmt.Sprintf(`^revision 7: deleted \(%s, lease %016x expired\)$`, stamp, expired.ID),
+	}
+	d.await("history app/k", lines...)
+	d.run("backup stop")
+	whole := d.run("history app/k")
+	d.as("ben").run("history app/k", `by anna\)$`)
+	d.as("ben").ends(1, "history other", "permission denied")
+	d.run("history app/k -w json", `"Events":\[`, `"Authors":\[\{.*"user":"anna"`)
+
+	for _, member := range c.Members {
+		member.Kill()
+	}
+	d.run("history app/k --backup="+backup, lines...)
+	c.StartAll()
+	for _, member := range c.Members {
+		if after := (&desk{t, member, d.flags}).run("history app/k"); after != whole {
+			t.Errorf("%s has\n%s\ninstead of\n%s", member.Name, after, whole)
+		}
+	}
+}
+
+// audited returns the text of an audit log and of the files that were set aside, when it matches the patterns.
+func audited(t *testing.T, path string, patterns ...string) (text string) {
+	t.Helper()
+	Eventually(t, ReadyLimit, "the audit log", func() error {
+		files, _ := filepath.Glob(strings.TrimSuffix(path, ".log") + "*")
+		text = ""
+		for _, file := range files {
+			content, _ := os.ReadFile(file)
+			text += string(content)
+		}
+		if missing := unmatched(text, patterns); missing != "" {
+			return Wanted("%q in\n%s", missing, text[max(0, len(text)-8_000):])
+		}
+		return nil
+	})
+	return text
+}
+
+// inSequence checks that each line is JSON, and that the count of dropped lines explains every gap.
+func inSequence(t *testing.T, text string) {
+	t.Helper()
+	last := 0
+	for line := range strings.Lines(text) {
+		var fields struct{ Seq, Lines int }
+		Must(t, json.Unmarshal([]byte(line), &fields))
+		if fields.Seq != last+1+fields.Lines {
+			t.Fatalf("after line %d: %s", last, line)
+		}
+		last = fields.Seq
+	}
+}
+
+func TestTheAuditLogCoversEveryDoorAndHoldsNoSecret(t *testing.T) {
+	folder := t.TempDir()
+	path, rules := filepath.Join(folder, "audit.log"), filepath.Join(folder, "rules")
+	Must(t, os.WriteFile(rules, []byte("record kind=read prefix=app/secret/\nskip kind=write prefix=app/noise/\n"), 0o600))
+	d := single(t, "--quorate-audit-log="+path, "--quorate-audit-rules="+rules)
+	send := func(method, path, body string) {
+		request, err := http.NewRequest(method, d.server.ClientURL+path, strings.NewReader(body))
+		Must(t, err)
+		response, err := http.DefaultClient.Do(request)
+		Must(t, err)
+		response.Body.Close()
+	}
+	send("POST", "/v3/kv/put", `{"key":"anNvbg==","value":"aGlkZGVu"}`)
+	send("POST", "/v3/lock/lock", `{"name":"bG9jaw=="}`)
+	send("PUT", "/v2/keys/two?value=hidden", "")
+	send("PUT", "/v2/auth/users/carl", `{"user":"carl","password":"hidden"}`)
+
+	d.addUsers("anna")
+	anna := connect(t, d.server, "anna", "127.0.0.2")
+	put(t, anna, "app/noise/a", "hidden")
+	_, err := anna.Txn(t.Context()).If(clientv3.Compare(clientv3.Value("app/noise/a"), "!=", "hidden")).
+		Then(clientv3.OpPut("app/not-taken", "hidden")).Else(clientv3.OpPut("app/taken\n", "hidden")).Commit()
+	Must(t, err)
+	d.as("anna").run("get app/unrecorded")
+	watch(t, anna, "app/secret/")
+	d.as("anna").ends(1, "get other", "permission denied")
+	d.as("ben").ends(2, "get other", "authentication failed")
+	d.server.Signal(syscall.SIGTERM)
+	d.server.AwaitExit(ReadyLimit)
+	d.server.Start("", "new")
+	d.await("limit set user:anna --requests=7", "user:anna")
+
+	text := audited(t, path,
+		`"api":"json","method":"Put","kind":"write","keys":\[\{"op":"put","key":"json"\}\],"outcome":"ok","revision":2\}`,
+		`"method":"Lock","kind":"write","lease":"\w+","keys":\[\{"op":"lock","key":"lock/"`,
+		`"api":"v2","method":"PUT","kind":"write","keys":\[\{"op":"put","key":"/two"\}\],"outcome":"ok","revision":\d+`,
+		`"api":"v2","method":"PUT","kind":"admin","path":"/v2/auth/users/carl"`,
+		`"method":"UserAdd","kind":"admin","account":"anna","outcome":"ok"`,
+		`"address":"127.0.0.2:\d+","user":"anna","api":"grpc","method":"Txn".*"key":"app/taken\\\\n".*"succeeded":false`,
+		`"user":"anna".*"op":"watch","key":"app/secret/"`,
+		`"user":"anna".*"key":"other".*"outcome":"refused","error":"etcdserver: permission denied"`,
+		`"kind":"login","account":"ben","outcome":"refused"`,
+		`"event":"stop"\}\n.*"event":"start"`,
+		`"user":"root".*"action":"set user:anna requests=7"`)
+	inSequence(t, text)
+	for _, absent := range []string{"hidden", "aGlkZGVu", "pw-", "not-taken", "unrecorded", `"op":"put","key":"app/noise/a"`} {
+		if strings.Contains(text, absent) {
+			t.Errorf("the log holds %q", absent)
+		}
+	}
+	if found, _ := os.Stat(path); found.Mode() != 0o600 {
+		t.Errorf("the mode is %v", found.Mode())
+	}
+}
+
+// writeLong makes lines of 60 KB each, and returns the first error.
+func writeLong(client *clientv3.Client, lines int) error {
+	var deletions []clientv3.Op
+	for number := range 60 {
+		deletions = append(deletions, clientv3.OpDelete(fmt.Sprintf("%01000d", number)))
+	}
+	for range lines {
+		if _, err := client.Txn(client.Ctx()).Then(deletions...).Commit(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func TestTheAuditLogRotatesAndFollowsItsPath(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	d := single(t, "--quorate-audit-log="+path, "--quorate-audit-max-megabytes=1")
+	Must(t, writeLong(connect(t, d.server, "", "127.0.0.2"), 40))
+	d.run("put last v")
+	inSequence(t, audited(t, path, `"key":"last"`))
+	if files, _ := filepath.Glob(strings.TrimSuffix(path, ".log") + "-*"); len(files) == 0 {
+		t.Error("no file was set aside")
+	}
+
+	Must(t, os.Remove(path))
+	d.run("put after v")
+	audited(t, path, `"key":"after"`)
+}
+
+// The log's folder is moved away for a time, so that nothing can be written.
+func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
+	for _, mode := range []string{"drop", "refuse"} {
+		t.Run(mode, func(t *testing.T) {
+			folder := filepath.Join(t.TempDir(), "logs")
+			Must(t, os.Mkdir(folder, 0o700))
+			d := single(t, "--quorate-audit-log="+folder+"/audit.log", "--quorate-audit-on-full="+mode)
+			client := connect(t, d.server, "", "127.0.0.2")
+			lease, err := client.Grant(t.Context(), 600)
+			Must(t, err)
+
+			Must(t, os.Rename(folder, folder+".away"))
+			d.try("put", "first", "v")
+			d.server.AwaitLog("cannot write the audit log")
+			if err := writeLong(client, 160); (err != nil) != (mode == "refuse") {
+				t.Errorf("writes ended with %v", err)
+			}
+			_, err = client.KeepAliveOnce(within(t, ReadyLimit), lease.ID)
+			Must(t, err)
+			d.run("get first")
+
+			Must(t, os.Rename(folder+".away", folder))
+			d.server.AwaitLog("the audit log is written again")
+			d.run("put last v")
+			inSequence(t, audited(t, folder+"/audit.log", `"event":"dropped","lines":\d+`, `"key":"last"`))
+		})
+	}
+}

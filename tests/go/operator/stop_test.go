@@ -1,0 +1,180 @@
+package operator
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+// A rate delays calls and fails none, lets renewals and other users pass, and frees the waiting calls when it is removed.
+func TestARateDelaysAFlood(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3, "--bcrypt-cost=4")
+	d := &desk{t: t, server: c.Members[0]}
+	d.addUsers("batch", "web")
+	batch, web := connect(t, c.Members[1], "batch", "127.0.0.2"), connect(t, c.Members[1], "web", "127.0.0.2")
+	lease, err := batch.Grant(t.Context(), 600)
+	Must(t, err)
+
+	d.run("limit set user:batch --requests=5", `user:batch +5 requests/s`)
+	_, err = web.Get(t.Context(), "app/caught-up")
+	Must(t, err)
+	began := time.Now()
+	var done atomic.Int64
+	var flood sync.WaitGroup
+	for number := range 2_000 {
+		flood.Go(func() {
+			if _, err := batch.Put(t.Context(), fmt.Sprint("app/jobs/", number), "v"); err != nil {
+				t.Error(err)
+			}
+			done.Add(1)
+		})
+	}
+
+	d.await("limit list", `user:batch .* 1,9\d\d `)
+	d.await("slow", `^slow .* batch +Put .* a limit delayed it`)
+	put(t, web, "app/web", "v")
+	_, err = batch.KeepAliveOnce(within(t, ReadyLimit), lease.ID)
+	Must(t, err)
+	// Another connection of the same user does not wait behind the flood, which needs 400 s.
+	watch(t, connect(t, c.Members[1], "batch", "127.0.0.3"), "app/")
+	if passed, allowed := done.Load(), 2+int64(5*time.Since(began).Seconds()); passed > allowed {
+		t.Errorf("%d calls passed, and the rate allows %d", passed, allowed)
+	}
+
+	d.run("limit remove user:batch", "Removed user:batch")
+	d.await("du app/jobs/", `^2,000 `)
+	flood.Wait()
+	d.ends(1, "limit remove user:batch", "has no limit")
+}
+
+func TestARateOnAPrefixCoversEveryWayToIt(t *testing.T) {
+	d := single(t)
+	client := connect(t, d.server, "", "127.0.0.2")
+	d.run("limit set prefix:/p/ --requests=1")
+	v2 := func(ctx context.Context) error {
+		request, _ := http.NewRequestWithContext(ctx, "PUT", d.server.ClientURL+"/v2/keys/p/k?value=v", nil)
+		response, err := http.DefaultClient.Do(request)
+		if err == nil {
+			response.Body.Close()
+		}
+		return err
+	}
+	ways := []func(context.Context) error{
+		v2,
+		func(ctx context.Context) error {
+			_, err := client.Get(ctx, "", clientv3.WithPrefix())
+			return err
+		},
+		func(ctx context.Context) error {
+			_, err := client.Txn(ctx).Then(clientv3.OpPut("other", "v"), clientv3.OpTxn(nil, []clientv3.Op{clientv3.OpPut("/p/k", "v")}, nil)).Commit()
+			return err
+		},
+		func(ctx context.Context) error {
+			response := <-client.Watch(ctx, "/p/k", clientv3.WithCreatedNotify())
+			return response.Err()
+		},
+	}
+
+	began := time.Now()
+	for _, way := range ways {
+		Must(t, way(within(t, ReadyLimit)))
+	}
+	if took := time.Since(began); took < 2800*time.Millisecond {
+		t.Errorf("four calls took %v", took)
+	}
+}
+
+func TestAKilledClientStaysOutAndRootStaysIn(t *testing.T) {
+	d := single(t)
+	d.addUsers("batch", "web")
+	batch := connect(t, d.server, "batch", "127.0.0.2")
+	events := watch(t, batch, "app/")
+
+	var listed struct{ Open []struct{ ID, User string } }
+	d.json("clients", &listed)
+	for _, connection := range listed.Open {
+		if connection.User == "batch" {
+			d.run("clients kill "+connection.ID+" --for=1h", "Closed 1 connection. user:batch is blocked until")
+		}
+	}
+	d.run("clients", `batch .* an operator killed it`)
+	d.as("batch").ends(1, "put app/k v", "an operator has blocked")
+	d.as("web").run("put app/k meanwhile")
+
+	// The watch has tried again all the time, and has missed nothing when the block ends.
+	d.run("limit remove user:batch")
+	for response := range events {
+		if len(response.Events) > 0 {
+			events = nil
+			break
+		}
+	}
+	if events != nil {
+		t.Error("the watch has ended")
+	}
+
+	d.ends(1, "clients kill user:root --for=1h", "cannot be blocked")
+	d.run("clients kill address:127.0.0.1 --for=1h")
+	d.as("web").ends(1, "put app/k v", "an operator has blocked")
+	d.run("put app/k v")
+	d.run("clients kill address:127.0.0.1 --for=1s")
+	d.as("web").await("put app/k v", "OK")
+	d.ends(1, "clients kill 123", "no open connection")
+}
+
+func TestAdministrationPassesABlockWithoutAuthentication(t *testing.T) {
+	d := single(t)
+	d.run("clients kill address:::ffff:127.0.0.1 --for=1h", "address:127.0.0.1 is blocked")
+	d.ends(1, "put k v", "an operator has blocked")
+	if code, text := Page(t, d.server.ClientURL+"/v2/keys/"); code != 503 || !strings.Contains(text, "blocked") {
+		t.Errorf("%d %s", code, text)
+	}
+	if code, text := Page(t, d.server.ClientURL+"/health"); code != 200 {
+		t.Errorf("%d %s", code, text)
+	}
+	d.run("limit remove address:127.0.0.1")
+	d.run("put k v")
+}
+
+func TestAPrefixHoldsNoMoreThanItsLimitThroughAnyMember(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3)
+	d := &desk{t: t, server: c.Members[0]}
+	d.run("limit set prefix:q/ --keys=10")
+	d.run("limit set prefix:q/ --bytes=1kB")
+
+	var writers sync.WaitGroup
+	for _, member := range c.Members {
+		client := connect(t, member, "", "127.0.0.2")
+		for number := range 20 {
+			writers.Go(func() { client.Put(t.Context(), fmt.Sprintf("q/%s/%02d", member.Name, number), "v") })
+		}
+	}
+	writers.Wait()
+	d.run("limit list", `10 keys +10 +50 `, `1.0 kB +80 B +0 `)
+
+	for _, member := range c.Members {
+		member.Kill()
+	}
+	c.StartAll()
+	d.ends(1, "put q/more v", "would exceed that limit")
+	d.run("put elsewhere v")
+	d.run("limit set prefix:q/ --keys=5 --for=1s", "Replaced prefix:q/: 10 keys")
+	d.await("put q/more v", "OK")
+	d.ends(1, "put q/large "+strings.Repeat("v", 1_000), "would exceed that limit")
+	c.Equal()
+
+	for _, wrong := range []string{"user:a --keys=1", "address:host --requests=1", "prefix: --keys=1", "user:a --requests=0"} {
+		d.ends(1, "limit set "+wrong, "quorate: ")
+	}
+}
