@@ -49,12 +49,12 @@ mod tests {
     }
 
     #[test]
-    fn every_method_of_etcds_own_has_its_messages() {
+    fn every_method_with_a_route_has_its_messages() {
         for method in Method::ALL {
             let path = format!("/{}/{}", method.service(), method.name());
             assert_eq!(
                 descriptor::method(&path).is_some(),
-                !matches!(method.service(), "grpc.health.v1.Health" | "quoratepb.Maintenance"),
+                method.service() != "grpc.health.v1.Health" && *method != Method::Backup,
                 "{path}"
             );
         }

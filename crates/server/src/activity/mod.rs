@@ -105,7 +105,7 @@ impl Activity {
     /// Begins the record of a connection.
     pub(crate) fn open(&self, connection: &Opened) {
         // The highest bit gives every id the same number of digits.
-        let id = self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS) | 1 << (ID_BITS - 1);
+        let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
         connection.attach(Client::new(id, connection, self.unix_s()));
     }
 

@@ -34,10 +34,11 @@ pub(super) async fn decode_and_authorize<M: Action>(
         Some(call) => call,
         None => request.authorize(act, freshness).await.map_err(|status| failed(method, status))?,
     };
-    if let Some(admission) = call.admit(act) {
-        admission.await?;
-    }
-    Ok((call, message))
+    let waiting = match call.admitted(act) {
+        Ok(call) => return Ok((call, message)),
+        Err(waiting) => waiting,
+    };
+    Ok((waiting.await?, message))
 }
 
 /// Decodes one message of a client's stream. The decoded message is used and dropped at once, so it needs no memory

@@ -55,6 +55,14 @@ impl Authorized {
         self.admit_demand(demand, act)
     }
 
+    /// Works like [`Self::admit`], but moves the call into its wait. So the futures of calls that need no wait stay small.
+    pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
+        match self.admit(act) {
+            None => Ok(self),
+            Some(admission) => Err(admission.map(|waited| waited.map(|()| self)).boxed()),
+        }
+    }
+
     /// Works like [`Self::admit`], and takes only the keys from the act.
     pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
