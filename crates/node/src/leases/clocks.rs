@@ -47,7 +47,7 @@ struct Order {
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     ahead: BTreeMap<i64, Ahead>,
-    /// The highest `renewals` that the store has applied. The count is shared by all leases and only grows.
+    /// The sequence number (`Lease::renewals`) of the newest grant or renewal that the store has applied, for any lease.
     renewals_applied: u64,
     order: Option<Order>,
 }

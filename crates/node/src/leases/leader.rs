@@ -172,7 +172,8 @@ impl LeaseLeader {
             self.changing.remove(&change);
         }
 
-        // A lease that still exists has survived its expiry. Extending it schedules another attempt.
+        // The store has applied the proposed expiries. If one had no effect, for example during a CORRUPT alarm, its lease still
+        // exists. A short new deadline makes the leader propose that expiry again. `extend` ignores leases that are gone.
         if self.expiring_index <= index {
             for id in std::mem::take(&mut self.expiring) {
                 clocks.extend(now_ms, id, EXPIRY_RETRY_MS);

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 const BURST: Duration = Duration::from_millis(100);
 /// The longest sleep of the next call in line, after which it sees whether the limit has changed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The capacity of the queue, which one call takes whole. It is large so that the queue can divide it among its connections.
+/// The capacity of the fair queue. Each call acquires all of it, so only one call at a time waits for the rate. The number is large
+/// because the queue's virtual time advances by this amount divided by the number of connections, in whole numbers.
 const TURN: u64 = 1 << 16;
 
 /// The throttles for the store's limits.

@@ -156,7 +156,7 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // Deletions never count: a compaction keeps only those at its own revision, and the hash omits them.
+            // No deletion in `old` is hashed: a compaction removes those below its revision, and etcd's hash skips those at it.
             let kept = !record.deletion
                 && visible(state.index.get(key_of(&record.key_value)), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

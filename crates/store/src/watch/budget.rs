@@ -46,6 +46,7 @@ impl Budget {
         self.queued_bytes += bytes as u64;
     }
 
+    /// Returns the bytes queued since the start. The age of a queue is measured in these bytes, not in time.
     pub(super) fn now(&self) -> u64 {
         self.queued_bytes
     }

@@ -262,7 +262,8 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // A stream cannot take a revision until all of it is queued, so the queue does not age before that.
+            // The queue holds only the revision that is still being added, which the stream cannot take yet. Resetting
+            // `moved_at` keeps the queue from being dropped as stale meanwhile.
             self.moved_at = budget.now();
         }
 
