@@ -130,6 +130,11 @@ impl PingPolicy {
         }
     }
 
+    /// Returns whether a client's stream was reset, or has been answered completely.
+    fn is_closed(&self, stream: u32) -> bool {
+        stream % 2 == 1 && stream <= self.last_stream && self.streams.binary_search(&stream).is_err()
+    }
+
     /// Most streams end in the order in which they began.
     fn close(&mut self, stream: u32) {
         if self.streams.front() == Some(&stream) {
@@ -195,6 +200,12 @@ impl Inbound {
             let is_open = head.kind == DATA && !head.has(END_STREAM) && !head.has(PADDED) && whole <= bytes.len();
             if is_open && head.length == 0 {
                 // It says nothing, and the library lets a connection have a hundred in its life.
+                from = content;
+                continue;
+            }
+            if head.kind == DATA && head.length == 0 && self.pings.is_closed(head.stream) {
+                // Some clients end a request with a frame of its own, which can cross the reply. The library soon forgets such a
+                // stream, counts the frame as an error, and closes a connection after 1,024 errors in its life.
                 from = content;
                 continue;
             }

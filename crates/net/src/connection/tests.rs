@@ -182,6 +182,35 @@ async fn two_thousand_small_calls_in_flight_do_not_cost_the_connection() {
     assert_eq!(answered, 2_000);
 }
 
+/// tonic ends a request with an empty frame, which a client that gets little processor time sends after the reply has left.
+#[tokio::test]
+async fn requests_that_end_after_their_replies_do_not_cost_the_connection() {
+    use super::frames::{DATA, END_HEADERS, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head};
+    const SETTINGS: u8 = 4;
+    let frame = |kind: u8, flags: u8, stream: u32, content: &[u8]| {
+        [&(content.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), content].concat()
+    };
+    let (mut wire, _server) = start();
+    wire.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, b"")].concat()).await.unwrap();
+
+    for stream in (1..6_000).step_by(2) {
+        let call =
+            [frame(HEADERS, END_HEADERS, stream, b"\x83\x86\x04\x05/echo"), frame(DATA, 0, stream, &framed(b""))];
+        wire.write_all(&call.concat()).await.unwrap();
+        loop {
+            let mut head = [0; HEAD_BYTES];
+            wire.read_exact(&mut head).await.unwrap();
+            let head = Head::read(&head);
+            wire.read_exact(&mut vec![0; head.length]).await.unwrap();
+            assert_ne!(head.kind, GOAWAY, "at stream {stream}");
+            if (head.kind, head.stream) == (HEADERS, stream) && head.has(END_STREAM) {
+                break;
+            }
+        }
+        wire.write_all(&frame(DATA, END_STREAM, stream, b"")).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_message_that_is_too_large_costs_its_call_only() {
     let (stream, _server) = start();
