@@ -38,6 +38,10 @@ pub(crate) const SUITES: [&str; 18] = [
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
 const KUBERNETES: &str = "kubernetes";
 
+/// Kubernetes' packages take a third of all of Go's compilation, and their tests need no speed. Every command that compiles them must
+/// have this flag, or it compiles them again.
+pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
+
 /// Where the programs are.
 pub(crate) fn test_bin() -> PathBuf {
     run::target_dir().join("test-bin")
@@ -91,7 +95,9 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
     for suite in suites {
         let program = output(&format!("{suite}.test"));
         run::required(
-            Command::new("go").args(["test", "-vet=off", "-c", "-o", &program, "."]).current_dir(folder(suite)),
+            Command::new("go")
+                .args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o", &program, "."])
+                .current_dir(folder(suite)),
         )?;
     }
     OLD_PROGRAMS.iter().try_for_each(|program| program.provide(&bin))

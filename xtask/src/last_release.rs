@@ -10,6 +10,10 @@ use crate::run::{cargo, required, root, target_dir};
 /// The commit of the last release. Change it with each release.
 const COMMIT: &str = "286ceb7";
 
+/// The workspace cannot reuse these crates, because it has other versions or features of them. Optimising them would take minutes.
+const UNOPTIMISED: &str = "quorate-store quorate-node crypto-bigint ecdsa elliptic-curve h2 hyper hyper-util nix object_store p256 p384 \
+                           p521 primeorder reqwest rsa rustls tonic tower-http tracing-subscriber";
+
 /// Its server, under etcd's name.
 pub(crate) fn program() -> PathBuf {
     target_dir().join("last-release").join(COMMIT).join("etcd")
@@ -40,8 +44,9 @@ pub(crate) fn build() -> Result<()> {
     build.args(["build", "--quiet", "--locked", "--workspace", "--bin", "quorate", "--example", "golden"]);
     // Another profile also keeps its crates apart from the workspace's, should the versions be equal.
     build.args(["--config", "profile.dev.debug=false"]);
-    build.args(["--config", "profile.dev.package.quorate-store.opt-level=0"]);
-    build.args(["--config", "profile.dev.package.quorate-node.opt-level=0"]);
+    for package in UNOPTIMISED.split_whitespace() {
+        build.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
+    }
     required(build.current_dir(&source).env("CARGO_TARGET_DIR", target_dir()).env("CARGO_INCREMENTAL", "0"))?;
 
     let built = target_dir().join("debug/quorate");

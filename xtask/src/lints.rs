@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::go::QUICK_COMPILATION;
 use crate::run::{Total, cargo, check, root};
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tidy::problems;
@@ -51,7 +52,12 @@ fn rust() -> Result<Total> {
 
 fn others(left_out: &mut LeftOut) -> Result<Total> {
     let checks = [
-        ("go vet", format!("for module in {GO_MODULES}; do go -C $module vet -composites=false ./... || exit; done")),
+        (
+            "go vet",
+            format!(
+                "for module in {GO_MODULES}; do go -C $module vet '{QUICK_COMPILATION}' -composites=false ./... || exit; done"
+            ),
+        ),
         ("scripts of shells", format!("shellcheck {SCRIPTS}")),
         ("JavaScript and Python", "lint/run".to_owned()),
         ("workflows", "actionlint".to_owned()),
