@@ -512,3 +512,37 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
     });
     assert_eq!(told.collect::<Vec<_>>(), [(5, 2)]);
 }
+
+#[test]
+fn a_watcher_is_told_its_end_although_its_last_events_cannot_be_read() {
+    let disk = Arc::new(MemoryDisk::new());
+    let config = StoreConfig { revlog: RevLogConfig { segment_bytes: SEGMENT_BYTES, buffer_bytes: 200 } };
+    let alone = Bootstrap { members: vec![Member { id: 1, ..Member::default() }], ..Bootstrap::default() };
+    let store = Store::open_to_repair(disk.clone(), "store", config, alone).unwrap();
+    let mut members = Members { disk, stores: vec![store], index: 0 };
+    (1..=4).for_each(|value| members.apply(vec![put(1, value)]));
+    members.stores[0].checkpoint().unwrap();
+
+    // The previous value of the watcher's first event is broken, and so is its last event.
+    let path = members.segments().remove(0);
+    let mut contents = members.disk.contents(&path).unwrap();
+    for value in [b"<1>", b"<4>"] {
+        let place = contents.windows(3).position(|window| window == value).unwrap();
+        contents[place + 1] = b'7';
+    }
+    members.disk.overwrite(&path, &contents);
+
+    let limits = StreamLimits { watchers_max: 2, queue_bytes_max: 1 << 20 };
+    let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
+    let spec = WatchSpec {
+        watch_id: 0,
+        range: KeyRange { start: key_of(1), end: RangeEnd::Single },
+        start_revision: 3,
+        no_put: false,
+        no_delete: false,
+        prev_kv: true,
+        progress_notify: false,
+    };
+    stream.create(spec).unwrap();
+    assert_eq!(stream.next(1 << 20), [Delivery::Broken { watch_id: 0 }]);
+}

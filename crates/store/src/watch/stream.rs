@@ -151,7 +151,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        deliveries.extend(self.stop_at(watch_id, first.main, &error));
+                        // A watcher whose end was taken with these events is gone already, but its client must still be told.
+                        let stopped = self.stop_at(watch_id, first.main, &error);
+                        deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
                     }
                 }
