@@ -54,9 +54,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         return Err("this member is no part of the cluster whose data it holds".to_owned());
     }
     if is_replaced {
-        return Err(
-            "another member was just taking this one's place: start that one so, it has the same data".to_owned()
-        );
+        return Err("another member was taking this one's place and has the same data: use --force-new-cluster there"
+            .to_owned());
     }
     if others.is_empty() && is_voter {
         return Ok(None);
