@@ -15,9 +15,9 @@ pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 pub struct Lease {
     /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// The sequence number of the lease's grant or latest renewal. An expiry carries the number that the leader saw,
-    /// and is ignored if the number has changed since. All leases share one sequence, so an old expiry cannot end a new
-    /// lease that reuses the id.
+    /// The sequence number of the lease's grant, or of its latest renewal in the log. A `LeaseExpire` command carries
+    /// the number that the leader saw when it proposed the command, and is ignored if the number has changed since. All
+    /// leases share one sequence, so an old command cannot end a new lease that reuses the id.
     pub renewals: u64,
     /// The keys whose newest version names the lease.
     pub keys: BTreeSet<Bytes>,
@@ -38,9 +38,9 @@ pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
     /// Keys whose newest version names a lease that does not exist, by lease id. No set is empty.
     ///
-    /// Data imported from etcd may contain such keys. A later grant of the id attaches them, so that a running member
-    /// agrees with a member that restarts and loads the keys. The map is not persisted, because it can be rebuilt from
-    /// the records of the keys.
+    /// Data imported from etcd may contain such keys. If the id is granted later, `grant` attaches these keys to the
+    /// new lease. A restart would attach them too, because loading goes by the lease id in each key's record. So
+    /// members agree whether or not they have restarted. The map is not persisted, because loading rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The sequence number of the latest grant or renewal of any lease.
     count: u64,
@@ -57,7 +57,7 @@ impl Leases {
         Self { by_id, unclaimed: BTreeMap::new(), count }
     }
 
-    /// Returns the records for a checkpoint. They have no remaining time, because the store does not track deadlines.
+    /// Returns the records for a checkpoint. Their `remaining_s` is 0, because the store does not track deadlines.
     pub(crate) fn records(&self) -> Vec<LeaseRecord> {
         let record = |(&id, &Lease { ttl_s, renewals, .. })| LeaseRecord { id, ttl_s, renewals, remaining_s: 0 };
         self.by_id.iter().map(record).collect()
@@ -139,8 +139,9 @@ impl Leases {
 
     /// Moves a key like [`Self::move_key`], but does not track the keys of missing leases.
     ///
-    /// Loading uses this, because segments name many leases that ended long ago, and later records delete most of their
-    /// keys. The loader reports each remaining key once with [`Self::add_unclaimed`].
+    /// The store uses this while it loads the segments. Old records name many leases that ended long ago, and later
+    /// records delete most of those keys, so tracking them would be wasted work. At the end, the loader calls
+    /// [`Self::add_unclaimed`] for each key that still names a missing lease.
     pub(crate) fn move_attached(&mut self, key: &[u8], old: i64, new: i64) {
         if let Some(lease) = self.by_id.get_mut(&old) {
             lease.keys.remove(key);

@@ -18,10 +18,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// The bytes of a step's budget that pruning one key uses.
+/// A step's budget is given in bytes. Pruning one key counts as this many bytes.
 const KEY_COST_BYTES: usize = 256;
-/// The bytes of a step's budget that marking one record dead uses. Marking has its own limit, because one key may have
-/// millions of versions.
+/// Marking one record as dead counts as this many bytes of a step's budget. A step limits the marked records separately
+/// from the pruned keys, because one key may have millions of versions.
 const DEATH_COST_BYTES: usize = 128;
 /// The most waiting compactions that get a hash. If more are waiting, the oldest ones skip hashing.
 const HASHES_MAX: usize = 16;
@@ -48,9 +48,9 @@ struct Pruning {
     is_at_end: bool,
     /// Records that were pruned from the index but are not yet marked dead.
     ///
-    /// The records of each key are marked oldest first, because a checkpoint may be written between two steps. If a
-    /// deletion were dead before the put that it deleted, a restart would bring the key back. A crash may lose this
-    /// queue; the versions are then pruned again after the restart.
+    /// The records of each key are marked oldest first, because a checkpoint may be written between two steps, and a
+    /// restart skips the records that it lists as dead. If it listed a deletion but not the put before it, the restart
+    /// would bring the key back. A crash may lose this queue; the versions are then pruned again after the restart.
     dead: VecDeque<Location>,
 }
 
@@ -113,7 +113,8 @@ impl Compaction {
                         core.compaction_hashes.lock().keep(hash);
                         Some(Stage::Pruning(Pruning::default()))
                     }
-                    // Continue without a hash. `HashRun::step` has already reported a broken record to `Core`.
+                    // Hashing failed on a broken record, which `HashRun::step` has already reported to `Core`. The
+                    // compaction continues without a hash.
                     Err(_) => Some(Stage::Pruning(Pruning::default())),
                 },
                 Stage::Hashing(_) => Some(Stage::Pruning(Pruning::default())),
@@ -136,7 +137,7 @@ impl Compaction {
         }
         if self.rewrite {
             self.rewrite = match rewrite(core, log, bytes_max) {
-                // The files stay as they are until the record is repaired.
+                // The rewrite found a broken record. Stop rewriting; `Store::renew` starts it again after the repair.
                 Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => {
                     core.broken(&error);
                     false
@@ -211,7 +212,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         &mut |key, revision, from, to| moved.push(MovedRecord { key: Bytes::copy_from_slice(key), revision, from, to }),
     )?;
 
-    // Publish the new locations and the view that contains them under one lock.
+    // Update the index and the view (the set of segment files) under one lock, so that readers never see a location in
+    // a file that their view lacks.
     let view = log.view();
     let mut orphans = Vec::new();
     {

@@ -1,10 +1,12 @@
 //! Computes HashKV, etcd's hash of the history, with which two servers can be checked for equal data.
 //!
-//! The hash is a CRC-32C over the bytes `key`, followed by each record in revision order: its revision in etcd's 17- or
-//! 18-byte form, and its encoded key-value. Records above the requested revision are left out. A record at or below the
-//! compact revision counts only if a compaction at the requested revision would keep it (unless that compaction would
-//! keep nothing at all). A deletion exactly at the compact revision never counts. The empty record that etcd's
-//! `--bump-revision` leaves counts like an existing key.
+//! The hash is a CRC-32C over the literal string "key", followed by each record in revision order: its revision in
+//! etcd's 17- or 18-byte form, and its encoded key-value. Records above the requested revision are left out.
+//!
+//! A put at or below the compact revision is hashed only if a compaction at the requested revision would keep it. If
+//! that compaction would keep no record at all, etcd skips this filter, so every put that survived the last compaction
+//! is hashed. A deletion at or below the compact revision is not hashed. The empty record that etcd's `--bump-revision`
+//! leaves is treated like an existing key.
 //!
 //! As in etcd, every compaction hashes the history up to its revision before it removes anything. HashKV returns the
 //! newest ten of these hashes for their revisions, so members can be compared although they compact at different times.
@@ -21,7 +23,7 @@ use std::ops::ControlFlow;
 
 /// Number of records at or below the compact revision that are checked during one hold of the lock.
 const RECORDS_PER_TURN: usize = 1_024;
-/// The bytes that visiting one key costs in a step's budget.
+/// A step's budget is given in bytes. Visiting one key counts as this many bytes.
 const KEY_COST_BYTES: usize = 64;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
@@ -36,7 +38,8 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The compact revision that the hash assumes.
     compact_revision: i64,
-    /// A record at or below the compact revision counts only if it is visible at this revision.
+    /// A record at or below the compact revision is hashed only if it is its key's current version at this revision.
+    /// The value is `revision`, or `compact_revision` if a compaction at `revision` would keep no record.
     reference: i64,
     /// The search that finds out whether a compaction at `revision` keeps anything, or `None` once that is known.
     search: Option<Search>,
@@ -45,8 +48,9 @@ pub(crate) struct HashRun {
     bump_marker: Option<i64>,
 }
 
-/// A search for any record that a compaction keeps: a key that exists at the compaction's revision or, if `deletions`
-/// is set, was deleted exactly at it. The search runs in steps, because most keys may be deleted.
+/// A search that finds out whether a compaction at a given revision would keep any record up to that revision. It looks
+/// for a key that exists at the revision or, if `deletions` is set, was deleted exactly at it. The search runs in
+/// steps, because it may have to pass many deleted keys before it finds one.
 struct Search {
     deletions: bool,
     /// The key at which the next step starts.
@@ -79,7 +83,9 @@ impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`. `deletions` says
     /// whether a compaction at `revision` keeps a deletion at exactly that revision.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
-        // The search is needed only if there was an earlier compaction and no kept record is known yet.
+        // `Search` decides how records at or below the compact revision are filtered. It is not needed if the store was
+        // never compacted, or if a compaction at `revision` is sure to keep a record: the one from `--bump-revision`,
+        // or that of an existing key.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
@@ -156,7 +162,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // No deletion in `old` is hashed: a compaction removes those below its revision, and etcd's hash skips those at it.
+            // Deletions in `old` are not hashed. In etcd, a deletion below the compact revision is already removed, and
+            // the hash skips a deletion exactly at the compact revision.
             let kept = !record.deletion
                 && visible(state.index.get(key_of(&record.key_value)), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

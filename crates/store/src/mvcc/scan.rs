@@ -23,19 +23,21 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The most attempts of a read that names no revision and that compaction keeps overtaking.
+/// The most attempts for a read of the newest revision. Such a read starts again if its revision is compacted while it
+/// runs.
 pub(crate) const RESTARTS_MAX: usize = 8;
 
 /// The most bytes of memory that one read may hold for record locations and for the keys of a keys-only reply.
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// The most bytes of values that one read may sort.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// The bytes of memory that a hit needs in a sort by value, in addition to its record. Reading the hit counts as eight
-/// times this much work.
+/// The bytes of memory that each matching key (`Hit`) needs in a sort by value, in addition to its record. The sort is
+/// also charged eight times this number as work for reading each record.
 const VALUED_HIT_BYTES: usize = 128;
-/// The work of sorting one hit.
+/// The work that a sort is charged for each key. [`crate::apply::cost`] explains the unit.
 const SORT_WORK: usize = 384;
-/// The most work of a short range, about 2 ms. A range with more work becomes a [`LongRange`].
+/// The most work that a range may do on a thread that also serves other requests. The unit is bytes processed, and this
+/// amount takes about 2 ms. A range that needs more becomes a [`LongRange`].
 pub const SHORT_WORK_MAX: u64 = 8 << 20;
 
 /// The reply to a range request. Its key-values are still on disk.
@@ -49,7 +51,7 @@ pub struct RangeReply {
     pub more: bool,
     /// The key-values of the reply.
     pub items: RangeItems,
-    /// The work that was spent to find and sort the keys.
+    /// The work that was spent to find and sort the keys, in the unit of [`SHORT_WORK_MAX`].
     pub work: u64,
 }
 
@@ -120,10 +122,11 @@ pub(crate) struct Plan<'a> {
 struct Hit {
     /// The sort key in a sort by version or revision; otherwise 0.
     rank: i64,
-    /// Index of the hit's view in [`Gathered::views`]. A location is valid only in the view of the turn that found it.
+    /// Index in [`Gathered::views`] of the set of segment files from which `location` must be read. Compaction may move
+    /// records while the range has released the lock, so hits can belong to different sets.
     view: u32,
     location: Location,
-    /// The bytes in [`Gathered::keys`] that hold the hit's keys-only encoding.
+    /// For a keys-only reply, the part of [`Gathered::keys`] that holds this key-value, encoded without its value.
     shown: Range<usize>,
 }
 
@@ -150,7 +153,8 @@ impl Gathered {
         self.items.held_bytes() + self.hits.len() * size_of::<Hit>() + 2 * self.keys.len()
     }
 
-    /// Builds the reply. `count` is the number of keys in the whole range, or `None` if all of them were gathered.
+    /// Builds the reply. `count` is the number of keys in the whole range. If it is `None`, the number of gathered keys
+    /// is used.
     fn into_reply(self, revision: i64, count: Option<i64>) -> RangeReply {
         let count = count.unwrap_or(self.count as i64);
         RangeReply { revision, count, more: self.more, items: self.items, work: self.work }
@@ -186,8 +190,8 @@ impl<'a> Plan<'a> {
         self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
     }
 
-    /// Gathers keys for one turn, from the start of `keys`. Returns the key at which the next turn begins, or `None` if
-    /// the walk has ended.
+    /// Gathers keys from the start of `keys` for one turn, the amount of work after which a reader may release the
+    /// lock. Returns the key at which the next turn begins, or `None` if the walk has ended.
     fn gather(&self, state: &State, keys: &KeyRange, revision: i64, gathered: &mut Gathered) -> Option<Bytes> {
         let mut work = gathered.work;
         let resume = state.walk_turn(keys, revision, &mut work, |key, version| {

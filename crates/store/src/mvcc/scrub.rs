@@ -1,7 +1,7 @@
 //! Scrubbing reads all stored records in the background, so that a bad block is found before a request needs it.
 //!
-//! The caller sets the pace by choosing how much each step reads. Damage is reported only for the store on which the
-//! scrub began, never for a snapshot that was installed in the meantime.
+//! The caller sets the pace by choosing how much each step reads. If a snapshot replaces the store during a scrub, the
+//! scrub still reads the old files. A read error then ends the scrub without marking the new store as damaged.
 
 use crate::error::Error;
 use crate::mvcc::state::Core;

@@ -31,8 +31,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-/// The work that a reader does in one turn, that is, without releasing the lock. It takes about a quarter of a
-/// millisecond. [`crate::apply::cost`] explains the unit.
+/// The work that a reader does in one turn, that is, without releasing the lock. Work is counted in bytes processed
+/// (see [`crate::apply::cost`]), and this amount takes about a quarter of a millisecond.
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
 /// The fixed work of reading a record, in addition to its length.
@@ -77,13 +77,14 @@ pub(crate) struct State {
     pub(crate) own_alarms: BTreeSet<Alarm>,
     /// The latest round in which members compare their digests.
     pub(crate) digest_round: Round,
-    /// Marks that map wall-clock times to revisions.
+    /// Pairs of a wall-clock time and the store's revision at that time.
     pub(crate) times: Times,
     /// The replicated state of the continuous backup.
     pub(crate) backup: Backup,
     /// The limits that operators have set. Code that changes them must call [`Core::publish_limits`].
     pub(crate) limits: Limits,
-    /// A summary of the state before the entry that is being applied; `None` between entries.
+    /// While a Raft log entry is being applied, a summary of the state before that entry; `None` between entries. See
+    /// [`State::boundary`].
     pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
     pub(crate) feature_level: FeatureLevel,
@@ -129,7 +130,8 @@ pub(crate) struct Core {
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
-    /// Twice the auth revision, plus 1 if auth is enabled. It is an atomic because every request reads it.
+    /// The auth revision shifted left by one bit, with the lowest bit set if auth is enabled. Every request reads both
+    /// values, and one atomic provides them without a lock.
     pub(crate) auth_mark: AtomicU64,
     /// See [`crate::reader::StoreReader::limits_mark`].
     pub(crate) limits_mark: AtomicU64,
@@ -169,15 +171,17 @@ impl Core {
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
     }
 
-    /// Tells the readers that the limits have changed. Each change is part of the digest, so the digest can serve as the mark.
+    /// Tells the readers that the limits have changed, by giving `limits_mark` a new value. The state's digest serves
+    /// as that value, because every change of the limits also changes the digest. The lowest bit is set, because 0
+    /// means that there are no limits.
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
 
     /// Applies a change of users or roles, and publishes the result to the readers.
     pub(crate) fn change_auth(&self, auth: &mut Arc<AuthView>, operation: &Operation) -> Result<Changed, AuthError> {
-        // Drop the published reference first. `Arc::make_mut` then copies all users and roles only if a reader holds
-        // them at this moment.
+        // `Arc::make_mut` copies all users and roles if another reference to them exists. Dropping the reference in
+        // `self.auth` first avoids that copy, unless a reader holds a reference at this moment.
         let mut shared = self.auth.write();
         *shared = Arc::default();
         let bytes_before = auth.bytes_named_by(operation);
@@ -295,7 +299,8 @@ impl State {
         resume
     }
 
-    /// Counts the keys or bytes of the prefixes of all limits from position `first` on.
+    /// Computes the current usage of each limit in `limits.0[first..]` that bounds the keys or bytes under a prefix.
+    /// The usage of these limits must be 0 before the call.
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
@@ -312,8 +317,9 @@ impl State {
 
     /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
     ///
-    /// An alarm blocks changes if a client raised it, or if the members' digests differ without a majority (member id
-    /// 0). An alarm that the majority raised for a single member does not block the other members.
+    /// An alarm blocks changes if a client raised it, or if it has member id 0, which means that the members' digests
+    /// differ and none has a majority. If the cluster itself raised the alarm for one member whose digest differs from
+    /// the majority's, changes go on.
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
         let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
@@ -334,7 +340,7 @@ impl State {
         self.own_alarms.iter().copied().map(Alarm::to_proto).collect()
     }
 
-    /// Returns the bytes with which the v2 tree and the leases count toward the quota.
+    /// Returns how many bytes of the quota the v2 tree and the leases use. They are stored outside the revision log.
     pub(crate) fn bytes_beside_log(&self) -> u64 {
         self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
     }

@@ -1,12 +1,14 @@
-//! Two limits that all streams share: the number of events handed out during one hold of the hub's lock, and the memory
-//! of all queues together.
+//! Two limits that all watch streams share: the number of events handed to watchers before the hub's lock is released,
+//! and the memory of all queues together.
 //!
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Limit on the events promised to watchers during one hold of the lock. Handing them out takes about 0.1 s.
+/// Limit on the events that watchers may reserve between taking and releasing the hub's lock. Queueing this many events
+/// takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
-/// A stream's queue is dropped if the stream takes nothing from it while this many bytes are queued across all streams.
+/// A stream's queue is stale, and is dropped, if the hub has added more than this many bytes to the queues of all
+/// streams since the stream last took from its own. This bounds the memory that stalled clients hold.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
 /// The hub checks for stale queues each time this many bytes have been queued.
 const CHECK_BYTES: u64 = 16 << 20;
@@ -21,9 +23,9 @@ pub(super) struct RevisionSize {
 /// The current use of the two limits.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Number of events promised during the current hold of the lock.
+    /// Number of events that watchers have reserved since the hub's lock was taken.
     promised: usize,
-    /// Total bytes queued since the start. This counter serves as the clock that measures the age of queues.
+    /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,
     /// Value of `queued_bytes` at the last check for stale queues.
     checked_at: u64,
@@ -34,8 +36,8 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Reserves `events` events for a watcher, and returns whether the current hold of the lock has room. The first
-    /// reservation of a hold always succeeds, however large it is.
+    /// Reserves `events` events for a watcher. Returns false if the earlier reservations since the hub's lock was taken
+    /// have already reached `PROMISED_MAX`. So the first reservation succeeds, however large it is.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;
@@ -46,12 +48,14 @@ impl Budget {
         self.queued_bytes += bytes as u64;
     }
 
-    /// Returns the bytes queued since the start. The age of a queue is measured in these bytes, not in time.
+    /// Returns the total bytes ever added to all queues. A stream saves this value when it takes from its queue, so
+    /// that [`Self::is_stale`] can tell how much was queued since.
     pub(super) fn now(&self) -> u64 {
         self.queued_bytes
     }
 
-    /// Returns whether a queue that last moved at `moved_at`, a value of [`Self::now`], should be dropped.
+    /// Returns whether a queue should be dropped because its stream has stopped taking from it. `moved_at` is the value
+    /// of [`Self::now`] when the stream last did so.
     pub(super) fn is_stale(&self, moved_at: u64) -> bool {
         self.queued_bytes - moved_at > QUEUED_BYTES_MAX
     }

@@ -12,7 +12,8 @@
 //!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
 //!   revision, the watcher waits for the next scan.
 //!
-//! After each turn, a watcher has been given all its events below the revision that its stage names.
+//! A waiting watcher's `Stage` holds the next revision that it needs. After each turn, all its events below that
+//! revision have been queued or sent.
 
 use super::budget::RevisionSize;
 use super::event::EventRecord;
@@ -33,7 +34,8 @@ use std::sync::atomic::Ordering::Acquire;
 const KEY_BYTES: usize = 128 << 10;
 /// Limit on the bytes of history that are read in one turn for all watchers of single keys.
 const KEYS_BYTES: usize = 1 << 20;
-/// Number of events handed out during one hold of the lock. It is exceeded only to complete a revision.
+/// Number of events from history that are handed to watchers before the registry's lock is released. It is exceeded
+/// only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
 /// A watcher is *dense* if it matches at least one in this many of the records that are read for it. A dense watcher
 /// stays in the near queue (served directly, in order of arrival) instead of waiting for the shared scan.
@@ -196,8 +198,9 @@ impl WatchHub {
             }
         };
 
-        // A watcher enters `ranges` only when the events reach its start revision. `to_begin` is sorted in descending
-        // order, so the next watcher to enter is at its end.
+        // `ranges` finds the watchers of each event's key. A watcher is added to it only when the loop reaches the
+        // first revision that this watcher needs. `to_begin` is sorted in descending order, so the next watcher to add
+        // is at its end.
         let mut to_begin: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
         to_begin.sort_by_key(|near| std::cmp::Reverse(near.from));
         let mut ranges = RangeTree::default();
@@ -231,7 +234,9 @@ impl WatchHub {
 
         // Advance the watchers that took all their events from this piece.
         self.with_quietly(woken, |registry| {
-            // If a snapshot replaced the store, the log may end before the revision that a watcher needs.
+            // A watcher that needs only revisions after this piece stays in the near queue, unless the piece ends the
+            // log. That can happen after a snapshot has replaced the store. No history is then left for the watcher, so
+            // it becomes synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
@@ -314,7 +319,8 @@ impl Registry {
         self.stage_of(near.address) == Some(near.stage())
     }
 
-    /// Queues an event for a watcher, provided that the watcher is at `stage`. Parks the watcher if there is no room.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. If there is no room, the watcher is
+    /// parked: it waits until its stream takes from the queue.
     fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
@@ -347,8 +353,9 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // `is_corrupt` was read under the lock that `resume_after_repair` also takes, so the watcher cannot wait for a repair
-            // that has already finished.
+            // A repair clears the store's `corrupt` flag, and then calls `resume_after_repair` under the registry's
+            // lock. The caller read `is_corrupt` under that lock, so if it is set, that call is still to come and will
+            // resume this watcher.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
@@ -388,8 +395,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most one batch of watchers joins per turn. The read stops before the revision of the first watcher that is
-        // left waiting, so that the shared scan does not skip it.
+        // At most `BATCH` watchers join the scan per turn. If more are waiting, the read stops just before the revision
+        // that the next one needs. Otherwise the scan would pass that revision, and the watcher would have to wait for
+        // the next scan.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

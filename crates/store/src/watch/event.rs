@@ -37,8 +37,8 @@ impl EventRecord {
         }
     }
 
-    /// Marks the event as queued and returns the additional bytes that this keeps alive. The first queue is charged for
-    /// the event in all its forms, and later queues are charged nothing.
+    /// Marks the event as queued, and returns the bytes of memory that this adds. All queues share one copy of the
+    /// event, so only the first call counts it, with an estimate for its encoded forms. Later calls return 0.
     pub(super) fn note_queued(&self) -> usize {
         if self.was_queued.load(Relaxed) {
             return 0;
@@ -76,8 +76,9 @@ impl EventRecord {
 
     /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
     pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
-        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. This
-        // also holds if the same transaction deleted the key first.
+        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. A
+        // put also creates the key if the same transaction deleted it first, although the key had a value at the
+        // revision before.
         let has_previous = previous && !self.is_creation();
         let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))

@@ -85,7 +85,7 @@ pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Resul
         let view = core.state.read().view.clone();
         let piece = scan(core, &view, from, to, bytes_max)?;
 
-        // A compaction may have passed `from` during the scan, in which case the piece may lack records.
+        // A compaction above `from` may have run during the scan, in which case the piece may lack records.
         check(core, from)?;
         Ok(piece)
     })
@@ -117,7 +117,8 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
         last = main;
         bytes += record.key_value.len();
 
-        // The record is a part of a large block, which a queued event must not keep alive.
+        // The record's bytes are a slice of a large read buffer. Copy them, so that a queued event does not keep the
+        // whole buffer in memory.
         let key_value = Bytes::copy_from_slice(&record.key_value);
         let previous_bytes = core.state.read().previous_bytes(key_of(&key_value), main);
         events.push(Arc::new(EventRecord::new(main, record.deletion, key_value, previous_bytes)));

@@ -11,7 +11,8 @@ use std::sync::Arc;
 /// A watcher's events count as large from this total size on, including the previous values if it asked for them.
 const LARGE_BYTES: usize = 8 << 20;
 
-/// Events of one watcher that are read and encoded one by one. Watchers do not share them.
+/// A large batch of events for one watcher, which are encoded one at a time as they are sent. The encoded bytes are not
+/// cached for other watchers.
 pub struct LargeEvents {
     /// The watcher.
     pub watch_id: i64,

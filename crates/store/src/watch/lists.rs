@@ -1,7 +1,7 @@
 //! The stages of a watcher, and the hub's lists of the watchers at each stage.
 //!
-//! A watcher is either synced or waits for history in one of several ways. It is always in the list that belongs to its
-//! [`Stage`], and in no other list.
+//! A watcher is either synced (it gets events as they are published) or waits for history in one of several ways. Its
+//! [`Stage`] decides which list holds it, and it is in at most one list.
 
 use super::interests::{Address, Interests};
 use super::range_tree::RangeTree;
@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
-    /// The watcher was synced until an event found no room. It is still in the `synced` list, until a sweep moves it.
+    /// The watcher was synced until an event could not be queued for it, because its stream's queue or the shared
+    /// budget was full. It stays in the `synced` list until `Registry::sweep` moves it.
     Fallen(i64),
     /// The watcher waits in the near queue, whose watchers get their next piece of history in order of arrival. It
     /// watches a single key, is only slightly behind, or matches many of the records that are read for it.
@@ -27,7 +28,7 @@ pub(super) enum Stage {
     Parked { from: i64, turn: u64 },
     /// The watcher's next record is broken, and the watcher waits for the repair.
     Stuck(i64),
-    /// The watcher has ended. The reason waits in its stream's queue.
+    /// The watcher gets no more events. If the hub ended it, an `Item::End` in its stream's queue tells the client why.
     Ended,
 }
 

@@ -9,8 +9,8 @@
 //! full, so a slow client costs a bounded queue and does not delay other clients. A watcher is synced again once it has
 //! been given all the history that it missed.
 //!
-//! The central invariant is that every event up to `Registry::published` has been delivered or queued for each watcher
-//! of its key that is synced.
+//! The central invariant is that a synced watcher misses nothing: each of its events up to revision
+//! `Registry::published` has been delivered or is in its stream's queue.
 
 mod budget;
 mod catch_up;
@@ -95,8 +95,8 @@ pub enum WatchRefused {
     DuplicateId,
     /// The range can hold no key.
     EmptyRange,
-    /// The start revision is negative. As in etcd, a start revision that is really compacted is accepted, and then
-    /// reported by [`Delivery::Compacted`].
+    /// The start revision is negative, which etcd reports as compacted. A positive start revision below the compact
+    /// revision is not refused: as in etcd, the watcher is created and then ends with [`Delivery::Compacted`].
     Compacted,
     /// The stream already has the maximum number of watchers.
     TooMany,

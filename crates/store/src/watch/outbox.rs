@@ -13,12 +13,13 @@ use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Limit on the queued bytes of events that were read from history. It is low because such events can be read again at
-/// any time, whereas the memory of a live event is shared by all streams that wait for it.
+/// Limit on the bytes of events from history in one stream's queue. It is low, because these events can be read from
+/// disk again when the client is ready. Live events may have a higher limit (`StreamLimits`), because all streams share
+/// one copy of each.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
-/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. It bounds how
-/// far a revision can overshoot the queue's limit. The first watcher to accept a revision gets all of it, however large
-/// it is.
+/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
+/// a revision whole, so the queue can exceed its own limit, and this constant bounds the excess. It does not apply to
+/// the first watcher that accepts the revision, so that a larger revision can still be delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// Capacity that an empty queue keeps, in items.
@@ -84,8 +85,8 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The value of [`Budget::now`] when the stream last took from the queue, or when the only revision in the queue
-    /// last grew.
+    /// The value of [`Budget::now`] when the stream last took from the queue; [`Budget::is_stale`] uses it to detect a
+    /// stalled client. It is also updated while the first revision is added to an empty queue.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -223,7 +224,8 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // The budget is charged before filtering, because a visit takes time even if the watcher filters the event out.
+        // The shared budget bounds how long the hub's lock is held. It is charged before the watcher's filters apply,
+        // because offering an event takes time even if the watcher does not want it.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -262,8 +264,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue holds only the revision that is still being added, which the stream cannot take yet. Resetting
-            // `moved_at` keeps the queue from being dropped as stale meanwhile.
+            // The queue is empty or holds only the revision that is being added, so the stream has had no chance to
+            // take from it. Update `moved_at`, or a huge revision would make the client look stalled, and
+            // `Registry::sweep_stale` would drop the queue.
             self.moved_at = budget.now();
         }
 

@@ -71,8 +71,8 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // A piece that reaches `to` is not cached: the log keeps growing, so a longer piece would soon
-                // supersede it.
+                // Cache only a piece that its size limit cut short. A piece that reaches `to` usually ends at the
+                // newest revision, and later reads will need the revisions after it as well.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

@@ -25,11 +25,12 @@ pub(super) const BATCH: usize = 1_024;
 /// A watcher that is behind by fewer revisions than this enters the near queue, where it is served directly instead of
 /// waiting for the shared scan of the log.
 const NEAR_REVISIONS: i64 = 4_096;
-/// Maximum number of parked watchers that resume each time their stream takes from its queue.
+/// Maximum number of parked watchers (those that wait for room in their stream's queue) that resume each time the
+/// stream takes from its queue.
 const UNPARKED: usize = 256;
 
-/// Limit on the visits that one publication wastes on watchers that have fallen behind or whose stream is closed.
-/// Beyond it, they are removed from the `synced` list at once, instead of by a later sweep.
+/// Watchers that have fallen behind or whose stream is closed stay in the `synced` list until a sweep removes them, so
+/// `publish` visits them in vain. After this many wasted visits in one call, `publish` removes them itself.
 const WASTED_VISITS_MAX: usize = 1 << 20;
 
 /// One watcher.
@@ -44,7 +45,8 @@ pub(super) struct Watcher {
     /// The revision that the stream's queue last accepted for this watcher. Its remaining events are queued even if the
     /// queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// The revision for which the watcher has reserved room in the shared budget.
+    /// The revision for which this watcher last reserved events with `Budget::promise`. It reserves once for each
+    /// revision.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
@@ -68,11 +70,13 @@ pub(super) struct Registry {
     pub(super) published: i64,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) lists: Lists,
-    /// The watchers at `Stage::Fallen`, and some that have left this stage since they fell.
+    /// Watchers that have just fallen behind (`Stage::Fallen`), and that the sweep has yet to queue for history. An
+    /// entry may be outdated, so the sweep checks the watcher's stage again.
     fallen: Vec<Address>,
     /// Closed streams whose watchers the sweep has yet to remove from the lists.
     closed: Vec<ClosedStream>,
-    /// Ids of streams that have taken nothing for a long time, and whose queues the sweep will drop.
+    /// Ids of streams that have stopped taking from their queues (see `Budget::is_stale`). The sweep will drop these
+    /// queues.
     stale: Vec<u64>,
     pub(super) budget: Budget,
     watchers: usize,
@@ -170,7 +174,8 @@ impl Registry {
         let address = Address { stream: stream_id, watch_id: spec.watch_id };
         let generation = self.next_generation;
         self.next_generation += 1;
-        // The watcher starts as `Ended`, because that stage belongs to no list.
+        // `Ended` is only a placeholder. That stage belongs to no list, so `set_stage` has nothing to undo when the
+        // watcher gets its real stage below.
         let stage = Stage::Ended;
         let watcher =
             Watcher { spec, generation, stage, first, taking: 0, visiting: 0, queued: 0, reached: 0, active: false };
@@ -201,7 +206,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // A reservation in the shared budget is valid only for the stage at which it was made.
+        // Forget the watcher's reservation in the shared budget, so that `Stream::give` reserves again at the new
+        // stage.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -253,8 +259,8 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // If it was the shared budget that had no room, the queue may be empty. Without this wake-up the stream would
-        // then never take from it.
+        // Parked watchers resume only when their stream takes from its queue. If the shared budget was full, the queue
+        // itself may be empty, and nothing else would wake the stream.
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -316,7 +322,8 @@ impl Registry {
                     }
                 });
 
-                // The history reader's sweep checks for stale queues. No stream has the id 0.
+                // Wake the history reader, whose sweep drops the queues of stalled clients. The argument names a stream
+                // to wake if there is no history reader; 0 names none.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -432,7 +439,7 @@ impl Registry {
             left -= 1;
             let found = self.streams.get_mut(&id).filter(|stream| self.budget.is_stale(stream.moved_at));
             let Some(stream) = found else { continue };
-            // Dropping an item is far cheaper than moving a watcher.
+            // Dropping a queued item is far cheaper than moving a watcher, so 64 items count as one watcher.
             left = left.saturating_sub(stream.waiting() / 64);
             for (watch_id, from) in stream.drop_events() {
                 left = left.saturating_sub(1);
@@ -493,8 +500,8 @@ impl Registry {
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
-                // The watcher enters the near queue directly. Otherwise a watcher that often fills the queue would have
-                // to wait for the shared scan each time.
+                // Put the watcher into the near queue however far behind it is. `line_up` could make it wait for the
+                // next shared scan, and would do so again each time the watcher fills its stream's queue.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.wake_history_reader(stream_id);
             }

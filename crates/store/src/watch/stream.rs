@@ -68,10 +68,13 @@ impl WatchStream {
 
     /// Requests a [`Delivery::Progress`].
     ///
-    /// If every watcher already has all its events, the reply is returned at once, and the caller must send it before
-    /// it does anything else with the stream. This way each request gets its own reply, and the reply does not cover a
-    /// watcher that is created later. Otherwise [`Self::next`] returns the reply as soon as all watchers have caught
-    /// up.
+    /// If every watcher already has all its events, this call returns the reply, and the caller must send it before it
+    /// does anything else with the stream. Otherwise the client could apply the reply to a watcher that was created
+    /// later and still lacks events.
+    ///
+    /// If some events are outstanding, this call returns `None`, and [`Self::next`] returns the reply once all watchers
+    /// have caught up. Requests that wait at the same time share that reply. As in etcd, there is no reply if the
+    /// stream has no watchers, or if a watcher starts at a future revision.
     #[must_use]
     pub fn request_progress(&self) -> Option<Delivery> {
         self.hub.with(|registry| {
@@ -167,7 +170,8 @@ impl WatchStream {
 
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // A watcher's events could not be read, so the reply has to wait until all watchers have caught up.
+            // A watcher's events could not be read, so it is not true that all watchers have reached this revision.
+            // Repeat the progress request instead of replying.
             Some(_) => drop(self.request_progress()),
             None => {}
         }
@@ -186,8 +190,8 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // `corrupt` is read under the lock that `resume_after_repair` also takes, so the watcher cannot wait for a repair
-            // that has already finished.
+            // A repair clears `corrupt`, and then calls `resume_after_repair` under the registry's lock. That lock is
+            // held here, so if `corrupt` is set, that call is still to come and will resume this watcher.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -212,7 +216,8 @@ impl Registry {
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
-                    // As in etcd, a watcher that has read all of its history gets the store's revision in the header.
+                    // The header normally has the revision of the last event. As in etcd, once a watcher has caught up
+                    // and has nothing left in the queue, the header has at least the revision at which it caught up.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -239,7 +244,8 @@ impl Registry {
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
             // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
-            // That watcher's client would take the lower revision of the reply as the point at which to resume.
+            // Clients resume from the revision of the reply after a reconnect, so that watcher would get events from
+            // before its start revision.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }
