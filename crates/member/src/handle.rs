@@ -49,7 +49,8 @@ const EXPIRY_INTERVAL_MS: u64 = 100;
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch of this many lease requests is sent without waiting for the interval.
 const RENEWAL_BATCH: usize = 64;
-/// How long a successful write probe counts as proof that writes work.
+/// After a successful probe, [`MemberHandle::write_barrier`] assumes for this long that writes work, and does not probe
+/// again.
 const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// First pause of a caller that polls for the end of a compaction. The pause doubles after each poll.
@@ -62,13 +63,14 @@ fn call_ms(election_timeout_ms: u64) -> u64 {
     CALL_MS + 2 * election_timeout_ms
 }
 
-/// Returns how long a command or read waits for a leader, in ms. The wait covers the elections that fit into the call's
-/// timeout.
+/// Returns how long a command or read waits for a leader to be elected, in ms. The wait ends shortly before the call's
+/// timeout, so it grows with the election timeout.
 pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
 }
 
-/// Returns the priority of a command under load. Writes of keys are ordinary, and all other commands are vital.
+/// Returns the priority of a command. Writes of keys are ordinary. All other commands are vital, so they may use the
+/// reserved part of the table of waiting commands when writes have filled the rest.
 fn priority(operation: &Operation) -> Priority {
     match operation {
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
@@ -186,7 +188,7 @@ pub struct HandleParts {
     pub cluster_clock: Arc<ClusterClock>,
     pub election_timeout_ms: u64,
     pub metrics: Arc<Metrics>,
-    /// Number of client threads that use the backend.
+    /// Number of threads that serve client connections.
     pub client_threads: usize,
 }
 
@@ -240,8 +242,8 @@ impl MemberHandle {
 
     /// Fails callers whose deadline has passed. Runs forever.
     ///
-    /// All calls have the same timeout, so a caller that arrives while this task sleeps cannot expire before the next
-    /// scan.
+    /// A new caller does not have to wake this task. The task sleeps for at most one call timeout, and all calls have
+    /// that timeout. So a caller that arrives during the sleep reaches its deadline only after the sleep.
     pub async fn run_expiry(self) {
         loop {
             let now_ms = self.inner.parts.clock.now_ms();
@@ -251,7 +253,7 @@ impl MemberHandle {
         }
     }
 
-    /// Returns the clocks that the members share.
+    /// Returns the clocks on which the members agree, such as the median of their wall clocks.
     pub fn cluster_clock(&self) -> &ClusterClock {
         &self.inner.parts.cluster_clock
     }
@@ -301,13 +303,14 @@ impl MemberHandle {
         self.status().leader == self.identity().member_id
     }
 
-    /// Returns the highest log index that is known to be committed. The node publishes its commit index only at the end
-    /// of a turn, so the applied index can be ahead of it, and applied entries are committed, too.
+    /// Returns the highest log index that is known to be committed. The commit index in the node's published status can
+    /// lag behind the store's applied index. Only committed entries are applied, so the higher of the two is used.
     pub fn commit_index(&self) -> u64 {
         self.reader().applied_index().max(self.status().commit)
     }
 
-    /// Subscribes to changes of [`Self::status`]. Growth of the log alone causes no notification.
+    /// Subscribes to changes of [`Self::status`]. Subscribers are not notified if only the commit index or the last log
+    /// index has changed.
     pub fn subscribe_status(&self) -> watch::Receiver<NodeStatus> {
         self.inner.parts.status.subscribe()
     }
@@ -376,7 +379,9 @@ impl MemberHandle {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // An older member would ignore the allowance, and apply a command that the other members refuse. It would also ignore the author.
+        // Below level 3, the cluster may have members of an older release, which know neither the allowance (the
+        // command's cost limit) nor the author. Such a member would apply a command that the others refuse as too
+        // costly, and would store no author. Remove both fields, so that all members reach the same state.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
             command.author.clear();
@@ -445,8 +450,8 @@ impl MemberHandle {
         Ok(answer)
     }
 
-    /// Waits until a write through this member has succeeded within the last second. Concurrent callers share one
-    /// probe, which changes no data.
+    /// Checks that this member can write, by replicating a command that changes nothing (a probe). If a probe succeeded
+    /// within the last second, no new one is sent, so concurrent callers share one probe.
     pub async fn write_barrier(&self) -> Result<(), CallError> {
         let probing = async {
             let mut probed = self.inner.write_probed.lock().await;
@@ -459,7 +464,8 @@ impl MemberHandle {
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Replicates a command that changes nothing. Earlier commands of this member are applied before it or never.
+    /// Replicates a command that changes nothing. When it succeeds, each earlier command of this member has either been
+    /// applied or is lost for good.
     pub async fn probe_log(&self) -> Result<(), CallError> {
         // The command lists the alarms, as etcd's health checks do. Every release understands it.
         self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)

@@ -4,10 +4,9 @@
 //! No entry stays forever. It leaves its table when it is answered, refused or abandoned, when its deadline passes, or
 //! when the member stops. Each table is bounded, and a full table refuses new callers at once.
 //!
-//! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. Waking each caller
-//! directly from another thread would cost that thread a system call. The caller would also run, and its connection
-//! would write, before the next caller is woken. That would mean one write per reply instead of one write for all
-//! replies of a connection.
+//! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. All callers of a batch
+//! then run before their connections write, so a connection sends many replies with one write. If another thread woke
+//! the callers one by one, each could cost a system call for the wake-up and a separate write for its reply.
 
 use crate::board::CallError;
 use crate::timeline::Timeline;
@@ -27,8 +26,9 @@ use tokio::sync::{Notify, oneshot};
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum total size of the commands that wait at one member, in bytes.
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
-/// Maximum number of reads and lease requests that wait at one member. Each of them belongs to a call. The limit on
-/// calls is reached first, and that limit has a fair share for each connection.
+/// Maximum number of reads and lease requests that wait at one member. This bound needs no fair share for each
+/// connection: every such request belongs to a call, and the smaller limit on open calls in `quorate_net::load` is
+/// already shared fairly.
 pub(crate) const READS_MAX: usize = 524_288;
 
 /// Maximum capacity, in elements, that the list of deliveries keeps between batches.
@@ -141,7 +141,7 @@ struct LeaseWaiter {
 
 #[derive(Default)]
 struct Reads {
-    /// Ticket of the group that the node has not taken yet. New reads may still join this group.
+    /// Ticket of the group whose read index the node has not requested yet. New reads may still join this group.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
@@ -181,7 +181,8 @@ pub struct Waiting {
     next_id: AtomicU64,
     commands: Mutex<Commands>,
     reads: Mutex<Reads>,
-    /// Results that wait for delivery. Each replaces a table entry, so they need no bound of their own.
+    /// Results that wait for delivery. These queues have no bound of their own, because a result is queued only when
+    /// its caller is removed from one of the bounded tables above.
     deliveries: PerThread<Deliveries>,
     /// The commands of calls that are sampled for tracing.
     followed: Arc<FollowedCommands>,
@@ -323,8 +324,8 @@ impl Waiting {
         Ok((Some(ticket), receiver))
     }
 
-    /// Closes a group when the node takes its ticket. A later read must not join the group, because the group's read
-    /// index may be too old for that read.
+    /// Stops further reads from joining a group. It is called when the node takes the group's ticket to request a read
+    /// index. That index could miss a write that is acknowledged before a later read begins.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {

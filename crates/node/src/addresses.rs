@@ -43,7 +43,8 @@ impl<A: Clone + PartialEq> Addresses<A> {
     }
 
     /// Returns all addresses in the order in which to try them. `failures` counts consecutive failed attempts. Each
-    /// failure rotates the list by one, because a different process may have taken over the first address.
+    /// failure rotates the list by one. Otherwise an unrelated process that accepts connections at the first address
+    /// would keep the other addresses from being tried.
     pub fn in_order(&self, failures: usize) -> Vec<A> {
         let mut all: Vec<A> = self.table.iter().chain(&self.advertised).cloned().collect();
         if !all.is_empty() {

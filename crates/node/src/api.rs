@@ -108,10 +108,11 @@ pub enum Input {
         unix_ns: i64,
         /// When the wall clock was read, on the steady clock that times the inputs.
         at_ms: u64,
-        /// The earliest deadline in the store's v2 tree.
+        /// When the next key of the v2 API expires, in ns since 1970, or `None` if no such key has a TTL.
         v2_deadline_ns: Option<i64>,
     },
-    /// The store has applied a reading of the v2 tree's clock, ns since 1970.
+    /// The store has applied a command that carries the time by which keys of the v2 API expire. The value is that
+    /// time, in ns since 1970.
     V2Time(i64),
     /// The store has reached this feature level.
     FeatureLevel(FeatureLevel),
@@ -170,14 +171,14 @@ pub enum Input {
     SnapshotInstalled {
         /// The position of the snapshot.
         point: SnapshotPoint,
-        /// The leases in the snapshot. Each has its `renewals` count, because an expiry that names a different count
-        /// has no effect.
+        /// The leases in the snapshot. Each has the sequence number of its grant or latest logged renewal (`renewals`).
+        /// The node needs it to expire the lease, because the store ignores an expiry command with a different number.
         leases: Vec<LeaseRecord>,
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is wrong or unreadable and must be replaced. If the cluster has other members, the store applies no
-    /// entries until then (see [`crate::apply`]).
+    /// The store is unreadable or differs from the majority's, and must be replaced. If the cluster has other members,
+    /// the store applies no entries until then (see [`crate::apply`]).
     StoreBroken,
     /// The current list of broken records, which the node should fetch from other members. An empty list means that all
     /// records are intact. The driver reports the list again after each [`Effect::RepairRecords`].
@@ -187,7 +188,8 @@ pub enum Input {
         /// Whether the alarm is active.
         stands: bool,
     },
-    /// The store applied an entry that starts a comparison of digests.
+    /// The store applied an entry that asks all members for a digest (hash) of their state. The node reports this
+    /// member's digest through the log, so that the members can compare them.
     DigestAsked {
         /// Index of that entry.
         index: u64,
@@ -214,7 +216,8 @@ pub enum Effect {
         /// The message.
         message: PeerMessage,
     },
-    /// Stream the snapshot that the message names, together with the message, then report [`Input::SnapshotSent`].
+    /// Send the message to a member, and stream the files of the snapshot that it refers to. Then report
+    /// [`Input::SnapshotSent`].
     SendSnapshot {
         /// The receiver.
         to: u64,
@@ -271,7 +274,7 @@ pub enum Effect {
         /// Why the requests failed.
         reason: Refusal,
     },
-    /// These commands were refused. It is certain that no member has proposed them.
+    /// These commands were refused. They are certainly in no member's log, so they will never take effect.
     Refused {
         /// The ids of the commands.
         ids: Vec<u64>,
@@ -371,8 +374,8 @@ pub struct NodeStatus {
     pub is_learner: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
-    /// Whether this member is alone and has applied everything that any client may have seen. Linearizable reads then
-    /// need no read-index round.
+    /// Whether this is the cluster's only member, and it has applied every write that a client may have seen, including
+    /// writes that removed members acknowledged. Linearizable reads then need no read-index round.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,

@@ -42,7 +42,7 @@ pub enum Task<W> {
     Install(SnapshotPoint),
     /// A reader found damage that cannot be repaired record by record. The string describes the damage.
     FoundBroken(String),
-    /// No other member can supply a replacement store. This matters only if the store is in quarantine.
+    /// No other member can supply a replacement store. The task is ignored unless the store is in quarantine.
     GiveUpRepair,
     /// Another member sent its copies of records that are broken here.
     RepairRecords {
@@ -115,13 +115,14 @@ pub enum News {
     BrokenAlone(String),
     /// The quarantined store was replaced with another member's store, which has applied the log up to this index.
     Replaced(u64),
-    /// The data of the member with this id differs from the majority's. The id is 0 if there is no majority.
+    /// The data of the member with this id differs from the majority's. The id is 0 if the members differ and no
+    /// majority of them has the same data.
     Differs(u64),
     /// The store is in quarantine, and no other member can replace it. Only an operator may decide to serve its data
     /// anyway.
     NoRepairSource,
-    /// More entries arrived during the quarantine than may wait in memory. The process must restart and read them from
-    /// its write-ahead log.
+    /// The entries that arrived during the quarantine exceed their memory limit. The process must restart, and then
+    /// reads them again from its write-ahead log.
     TooMuchHeld,
 }
 
@@ -144,7 +145,7 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. Unless [`Self::is_at_rest`] is true, the driver may change it only as a [`Step`] requests.
+    /// The store. While [`Self::is_at_rest`] is false, the driver may change it only to carry out a [`Step`].
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.
@@ -158,7 +159,8 @@ pub struct ApplyLoop<W> {
     is_stalled: bool,
     /// Tasks that wait for the stall to end.
     postponed: VecDeque<Task<W>>,
-    /// Entries for the replacement store. This is `Some` exactly while the store is in quarantine.
+    /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
+    /// quarantine.
     held: Option<WaitingEntries>,
     news: Vec<News>,
 }
@@ -206,9 +208,9 @@ impl<W> ApplyLoop<W> {
 
     /// Reports the initial state of the store. The driver must call this before it applies any entry.
     ///
-    /// The store may contain a corruption alarm for this member from before the restart. Such a store came from another
-    /// member, because a quarantined store is never checkpointed. So the store is intact, and the node clears the
-    /// alarm.
+    /// The store may contain a CORRUPT alarm for this member from before the restart. That does not mean that it is
+    /// still damaged: a quarantined store is never checkpointed, so it cannot have saved the alarm, but the store that
+    /// replaced it can. The node clears the alarm unless this function reports the store as broken.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -241,7 +243,7 @@ impl<W> ApplyLoop<W> {
         match task {
             Task::Entries(entries) => return self.take_entries(entries),
             Task::BuildSnapshot if is_trusted => return Some(Step::BuildSnapshot),
-            // The node asks again after the store is replaced.
+            // A quarantined store must not be sent. The node requests a snapshot again after the store is replaced.
             Task::BuildSnapshot => self.notify_node(Input::SnapshotBuilt(None)),
             Task::Install(point) => return Some(Step::Install(point)),
             Task::FoundBroken(reason) => self.found_broken(reason),
@@ -334,8 +336,8 @@ impl<W> ApplyLoop<W> {
         self.doubt.as_deref()
     }
 
-    /// Acts on a problem that applying found: stalls the loop if an entry is partly applied, and otherwise quarantines
-    /// the store. The driver calls this after it has answered the callers of the earlier entries.
+    /// Handles the problem that [`Self::apply`] recorded, if any: stalls the loop if an entry is partly applied, and
+    /// otherwise quarantines the store. The driver calls this after it has answered the callers of the earlier entries.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
@@ -346,8 +348,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Quarantines the store after a reader found damage. The only member of a cluster keeps serving the intact records
-    /// instead, because no other member could replace its store.
+    /// Quarantines the store after a reader found damage. If this is the cluster's only member, no replacement store
+    /// exists, so the member only reports the damage and keeps serving the intact records.
     fn found_broken(&mut self, reason: String) {
         if self.is_quarantined() {
             return;

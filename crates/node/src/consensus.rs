@@ -127,7 +127,7 @@ pub(crate) enum LogFault {
     TooShort { acknowledged: u64 },
     /// This member has committed an entry at `index` that differs from the leader's entry.
     Differs { index: u64 },
-    /// The sender acknowledged entries that this leader's log never held.
+    /// A follower acknowledged entries beyond the end of this leader's log.
     SenderAhead,
 }
 
@@ -167,8 +167,8 @@ impl Consensus {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             batch_append: true,
-            // Raft counts uncommitted bytes only if it has a limit. This limit is never reached: `has_room` applies the
-            // real one.
+            // `has_room` enforces our limit on uncommitted bytes and needs Raft's count of them. Raft keeps that count
+            // only if it has a limit of its own, so give it one that is never reached.
             max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..raft::Config::default()
@@ -180,8 +180,9 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut raw = RawNode::new(&config, log, &logger).expect("the configuration is within raft's bounds");
         if joins {
-            // The founding voters appear in no log entry, so a member that started from the log alone would never learn
-            // of them. A joining member therefore answers every append with a request for a snapshot at any index.
+            // The founding voters appear in no log entry, so a joining member can learn of them only from a snapshot.
+            // This field makes Raft answer every append with a snapshot request. Its value is the lowest acceptable
+            // snapshot index, so 1 accepts any snapshot.
             raw.raft.pending_request_snapshot = 1;
         }
 
@@ -208,8 +209,8 @@ impl Consensus {
         }
         let mut message = message_to_raft(message)?;
 
-        // A heartbeat's commit index never exceeds what the receiver has acknowledged. If it exceeds this log, the
-        // member has lost entries, and Raft would panic.
+        // The leader caps a heartbeat's commit index at the last entry that the receiver has acknowledged. If that
+        // index is beyond the end of our log, this member has lost acknowledged entries, and Raft would panic.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgHeartbeat
             && message.term >= raft.term
@@ -218,8 +219,9 @@ impl Consensus {
             return Some(LogFault::TooShort { acknowledged: message.commit });
         }
 
-        // A leader has every committed entry, so its terms must match ours up to our commit index. Raft does not check
-        // this: it would answer forever that it has already committed more.
+        // A leader has every committed entry. So if the append's previous entry (`index`, `log_term`) is committed
+        // here, its term must match ours. Raft does not check this: it would only answer each such append with its own
+        // commit index, and the mismatch would go unnoticed.
         if message.msg_type == MessageType::MsgAppend && message.term >= raft.term && message.index <= self.commit() {
             let own_term = raft.raft_log.term(message.index).unwrap_or(0);
             if own_term != 0 && own_term != message.log_term {
@@ -231,15 +233,17 @@ impl Consensus {
             return None;
         }
 
-        // Raft would count an acknowledgement beyond the end of this log towards the commit of later entries.
+        // Drop an acknowledgement for an index beyond the end of our log. Raft would believe that the follower has the
+        // entries that we append up to that index later, and could commit them without a real quorum.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgAppendResponse
             && !message.reject
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // A member that led in this term and then restarted may get acknowledgements for entries that it sent but
-            // never synced. That is no fault.
+            // This is a fault only if we are the leader. A leader sends entries before it syncs them, so it can lose
+            // them in a crash. It then restarts as a follower in the same term, and may still get their
+            // acknowledgements.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -247,9 +251,10 @@ impl Consensus {
             self.repeats.forget(from);
         }
 
-        // Raft identifies a read-index round by its context. If a duplicate of a request arrived late, a late heartbeat
-        // reply from the first round would confirm all reads queued before the duplicate. So the leader appends a
-        // counter that makes each context unique, and strips it again in `next_round`.
+        // Raft matches heartbeat replies to a read-index request by the request's context, and confirms all requests
+        // queued before it as well. If a duplicate request arrived after the original had completed, a late reply for
+        // the original would count for the duplicate. It would then confirm reads that began after that reply was sent.
+        // So the leader appends a counter that makes each context unique, and strips it again in `next_round`.
         if message.msg_type == MessageType::MsgReadIndex {
             if !self.is_leader() {
                 return None;
@@ -327,9 +332,9 @@ impl Consensus {
         }
     }
 
-    /// Records that the store applies nothing more until it is replaced, by marking all entries that were handed out as
-    /// applied. Otherwise Raft would count unapplied membership changes as pending and never let this member campaign,
-    /// although its log may be the only one that has the newest entries.
+    /// Tells Raft that all entries handed to the apply loop are applied, although a broken store applies nothing until
+    /// it is replaced. Raft does not let a member campaign while a committed membership change is unapplied. That could
+    /// block every election, because this member may be the only one that has the newest entries.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }
@@ -377,8 +382,8 @@ impl Consensus {
         let pause_ticks = self.raw.raft.election_timeout();
         round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
-            // Heartbeat replies and read-index requests make no promise about the disk, so reads need not wait for an
-            // fsync.
+            // Raft wants these messages held back until the round is durable. Heartbeat replies and read-index requests
+            // promise nothing about the disk, so send them at once. Reads then do not wait for an fsync.
             let is_immediate =
                 matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
             message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });

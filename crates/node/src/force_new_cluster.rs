@@ -63,7 +63,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
 
     // Leave a joint configuration, promote this member if it is a learner, and remove all others.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // It does no harm to leave a joint configuration that has already ended.
+    // `is_joint` stays true even if a later entry in the log has ended the joint configuration. A second entry that
+    // ends it does no harm, because it is applied as an empty entry.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));
@@ -142,8 +143,8 @@ mod tests {
         [2, 3].map(|other| change_to(Some((other, Action::Remove)), from + other - 2, 2))
     }
 
-    /// A follower learns the commit index one message late. Entries after its commit index may have been acknowledged
-    /// to clients, so the surviving member keeps its whole log.
+    /// A follower learns that an entry is committed only from a later message of the leader. So entries after its
+    /// commit index may already have been acknowledged to clients, and the surviving member must keep its whole log.
     #[test]
     fn what_others_may_have_acknowledged_stays() {
         let entries = force(&[]).unwrap();

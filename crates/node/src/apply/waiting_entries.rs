@@ -15,7 +15,8 @@ pub(super) struct WaitingEntries {
     bytes: usize,
 }
 
-/// The held entries exceed [`HELD_BYTES_MAX`]. The repair takes too long, and the process must restart from its log.
+/// The error when the held entries exceed [`HELD_BYTES_MAX`] before a replacement store arrives. The process must then
+/// restart, and reads the entries again from its write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooMany;
 

@@ -107,9 +107,10 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
 
 /// Converts a Raft message to ours and pushes it to `out`. A large append is split into several messages.
 ///
-/// An append whose entries do not follow its `index` is dropped. Raft's batching produces such an append when it adds
-/// entries to a queued empty append after the follower's next index was corrected. A follower that accepted the append
-/// would acknowledge entries that it lacks. Dropping is safe, because Raft tolerates lost messages.
+/// An append is dropped if its first entry is not at `index + 1`. Raft's batching can produce such an append: it queues
+/// an empty append, then corrects the follower's next index, and adds entries from the new position to the queued
+/// message without updating `index`. A follower that accepted it would acknowledge entries that it lacks. Dropping is
+/// safe, because Raft tolerates lost messages.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
     let mut converted = RaftMessage {
@@ -228,7 +229,8 @@ pub(crate) struct MembersStep {
     pub(crate) node_id: u64,
 }
 
-/// The messages nested in a [`MembersEntry`]: its steps, and the command in its context.
+/// Tells [`check_entries`] which fields of a [`MembersEntry`] hold nested messages. `holds` is indexed by field number:
+/// field 2 has the steps, and field 3 has the encoded command.
 static MEMBERS_ENTRY: MessageShape = MessageShape {
     full_name: "an entry's change of members",
     holds: &[None, None, Some(&FLAT), Some(&QUORATEPB_COMMAND)],

@@ -22,8 +22,9 @@ pub(super) struct Election {
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
-    /// The candidates to which this member has yielded since it last knew a leader. It yields to each candidate only
-    /// once per term, so that a candidate that cannot win does not delay the election for long.
+    /// The candidates to which this member has yielded since it last knew a leader. To yield means to postpone its own
+    /// campaign after granting a pre-vote (see `yield_to`). It yields to each candidate only once per term, so that a
+    /// candidate that cannot win does not delay the election for long.
     yielded_to: Vec<Yielded>,
 }
 
@@ -34,7 +35,7 @@ struct Jitter {
     ticks: usize,
 }
 
-/// A candidate to which this member has yielded.
+/// A candidate for which this member has postponed its own campaign.
 #[derive(PartialEq)]
 struct Yielded {
     rival: u64,
@@ -80,7 +81,8 @@ impl Consensus {
             jitter.ticks
         };
 
-        // A vote takes a round trip plus the voter's fsync, and each may take nearly an election timeout.
+        // After voting, wait two election timeouts for the result. The election needs a round trip and each voter's
+        // fsync, and either may take nearly one election timeout.
         let is_voting = self.has_voted() && role != StateRole::PreCandidate;
         if is_voting { 2 * least + offset / 2 } else { least + offset }
     }
@@ -104,7 +106,8 @@ impl Consensus {
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();
         } else {
-            // Let the election timer run without firing, so that this member can vote for others once it has expired.
+            // Skip Raft's tick, which could start a campaign, but still advance its election timer. Raft refuses to
+            // vote for another member until that timer shows an election timeout since the leader's last message.
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
         }
@@ -124,7 +127,8 @@ impl Consensus {
         }
     }
 
-    /// Forgets the current leader, so that this member grants pre-votes. The leader's next message undoes this.
+    /// Makes a follower forget its leader, because Raft refuses pre-votes while it knows a recently active leader. The
+    /// leader's next message undoes this.
     pub(crate) fn forget_leader(&mut self) {
         if !self.is_leader() {
             self.raw.raft.leader_id = raft::INVALID_ID;

@@ -180,7 +180,8 @@ impl Storage for MemoryLog {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A member that joined after the snapshot was built is missing from its configuration, and would refuse it.
+        // The snapshot's configuration must list the receiver, or the receiver would refuse it. A member that joined
+        // after the snapshot was built therefore needs a newer one.
         let names_receiver = |point: &SnapshotPoint| {
             let ConfState { voters, learners, voters_outgoing, .. } = &point.conf_state;
             [voters, learners, voters_outgoing].iter().any(|list| list.contains(&to))

@@ -101,7 +101,8 @@ impl Consensus {
                 if wanted.action() == Action::Update {
                     return Ok(self.raw.raft.prs().conf().to_conf_state());
                 }
-                // After `check` has passed, Raft refuses only a configuration without voters.
+                // `check` has ruled out all other errors, so Raft can refuse the change only because it leaves no
+                // voter.
                 self.raw.apply_conf_change(&steps).map_err(|_| Error::NotEnoughStartedMembers)
             }),
             None => match self.raw.apply_conf_change(&steps) {

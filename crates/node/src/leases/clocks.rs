@@ -1,8 +1,8 @@
 //! The deadline of each lease, on this member's steady clock.
 //!
-//! No deadline here is earlier than a renewal that this member has acknowledged. If the member does not know a lease's
-//! deadline, it counts a full TTL from the moment at which it learns of the lease. Only the first process on an
-//! imported folder starts with less, because it knows the remaining times.
+//! A deadline here is never earlier than the one set by a renewal that this member has acknowledged. If the member does
+//! not know a lease's deadline, it counts a full TTL from the moment at which it learns of the lease. The exception is
+//! the first start after an import from etcd, which uses the time that each lease had left in etcd.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
@@ -18,7 +18,8 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// See [`quorate_store::meta::lease::Lease::renewals`].
+    /// The store's sequence number for the lease's grant or latest logged renewal. See
+    /// [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the lease's newest change in the leader's [`Order`].
     sequence: u64,
@@ -31,7 +32,8 @@ struct Ahead {
     deadline_ms: u64,
 }
 
-/// The two indexes that only a leader needs.
+/// The two indexes that only a leader needs: one finds the changed deadlines to send to followers, and the other finds
+/// the next lease to expire.
 #[derive(Debug, Default)]
 struct Order {
     /// The sequence number of the newest deadline change in this term.
@@ -86,8 +88,9 @@ impl LeaseClocks {
         self.set_deadline(id, clock.deadline_ms);
     }
 
-    /// Returns the clock for a grant or renewal that the store has just applied. The local store may lag far behind the
-    /// leader's, so a deadline that the leader has already sent takes precedence over a full TTL.
+    /// Returns the clock for a grant or renewal that the store has just applied. The lease normally gets a full TTL
+    /// from now. But a lagging store may apply the grant long after the leader did, so if the leader has already sent a
+    /// deadline for it (in `ahead`), that deadline is used.
     fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
         self.renewals_applied = self.renewals_applied.max(renewals);
         let deadline_ms = match self.ahead.get(&id) {
@@ -171,13 +174,14 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // The local store has applied more than the leader's had when it sent this deadline, so only extend.
+            // The local store has applied a later grant, renewal or end of this lease than the leader's deadline refers
+            // to. That deadline may be outdated, so it must not shorten the lease.
             self.extend(now_ms, id, remaining_ms);
         }
     }
 
-    /// Drops the deadlines in `ahead` that have passed, or whose grant the store has already gone past. Otherwise a
-    /// hanging store would let them fill the memory.
+    /// Drops the deadlines in `ahead` that have passed, or whose grant the store has applied in the meantime. Without
+    /// this, `ahead` would grow without bound while the store hangs.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }
@@ -247,8 +251,8 @@ impl LeaseClocks {
         (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
     }
 
-    /// Returns the id and the `renewals` count of a lease whose deadline has passed. The lease is not returned again
-    /// until its deadline is set again.
+    /// Returns the id and the store's sequence number (`renewals`) of a lease whose deadline has passed. The lease is
+    /// not returned again until its deadline is set again.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
         let &(_, id) =

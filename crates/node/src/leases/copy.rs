@@ -1,12 +1,15 @@
 //! A follower's side of deadline replication: applies the leader's updates, and reports its deadlines to a new leader.
 //!
-//! The follower applies updates only in sequence, and only if they name its current copy. Otherwise an update that was
-//! meant for an earlier process could undo a renewal that this member has acknowledged.
+//! A follower's set of deadlines is its *copy*. The copy has a random name that changes with each restart, and every
+//! update from the leader carries the name of the copy that it is for. The follower applies updates only in sequence,
+//! and only if the name matches. Otherwise a delayed update from before a restart could undo a renewal that this member
+//! has acknowledged.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};
 
-/// The position of a follower's copy in its leader's sequence of changes.
+/// Tracks how many of the leader's deadline changes this follower has applied. The deadlines themselves are in
+/// [`LeaseClocks`].
 #[derive(Debug)]
 pub(crate) struct LeaseCopy {
     /// Identifies this copy. A new name makes the leader send all deadlines.
@@ -14,10 +17,11 @@ pub(crate) struct LeaseCopy {
     term: u64,
     /// The sequence number up to which all updates have been applied.
     received: u64,
-    /// The deadlines in this copy are no earlier than the leader's were at this sequence number.
+    /// The leader's sequence number when this copy last caught up fully. Each lease's deadline here is at least as late
+    /// as the leader's was then. It lags behind `received` while the leader has more changes to send.
     complete: u64,
-    /// The start time of this process, or `None` once it has had a complete copy. Until then, it may have forgotten
-    /// renewals that the previous process acknowledged.
+    /// The start time of this process, or `None` once a leader has sent it all deadlines. Until then, this member may
+    /// lack renewals that it acknowledged before its restart, because deadlines are kept only in memory.
     uninformed_since_ms: Option<u64>,
 }
 
@@ -42,7 +46,8 @@ impl LeaseCopy {
         self.term
     }
 
-    /// Renames the copy, which makes the leader send all deadlines again.
+    /// Requests all deadlines again by renaming the copy. The leader sees the new name in the next heartbeat reply, and
+    /// treats the copy as empty.
     pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);
