@@ -52,8 +52,8 @@ pub struct Node {
     ticks: u64,
     /// The time of the newest input.
     now_ms: u64,
-    /// The term in which this process started. A message from that term or an earlier one may also have reached the
-    /// previous process.
+    /// The term in which this process started. Commands that were forwarded in that term or an earlier one are dropped,
+    /// because this member may have proposed them before it restarted.
     start_term: u64,
     role: Role,
     last_leader: u64,
@@ -84,12 +84,12 @@ pub struct Node {
     batches_unpersisted: VecDeque<u64>,
     /// The newest batch that this leader has appended.
     newest_batch: Batch,
-    /// The commit index at which this leader became the only member, or `None` if it is not alone. No other member
-    /// learns of later commits.
+    /// The commit index at which this leader became the only member, or `None` if it is not alone. Former members may
+    /// have answered clients from entries up to this index; see [`Self::observe_others`].
     alone_since: Option<u64>,
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
-    /// Counter of the latest read-index request.
+    /// Sequence number of this process's latest read-index request. It makes the context of each request unique.
     context_counter: u64,
     /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
     reads_held: BTreeMap<u64, RaftMessage>,
@@ -383,8 +383,9 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // While `is_newest` is set, reads skip the read index. They must see the new status before any message
-            // reaches another member, so the status goes first in that case.
+            // While the published status has `is_newest`, client threads read the store without a read index. That is
+            // safe only while this member is alone. So publish the new status first, before a message lets another
+            // member commit entries or answer clients.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -543,13 +544,15 @@ impl Node {
                 }
                 return;
             }
-            // Raft ignores a pre-vote request while it trusts its leader. Keep a copy in case the leader is gone.
+            // Raft ignores a pre-vote request while it has recently heard from a leader. Keep a copy, so that `lose` or
+            // `tick_consensus` can answer it if the leader turns out to be gone.
             MessageClass::PreVote if self.consensus.leader() != 0 && self.consensus.leader() != from => {
                 self.failover.pre_vote = Some(PreVoteRequest { tick: self.ticks, from, message: message.clone() });
             }
             // Back-pressure: drop the entries, and the leader sends them again later.
             MessageClass::Append if self.is_overloaded() => return,
-            // A stalled member could not serve as the leader, so it declines a leadership transfer.
+            // `TimeoutNow` asks this member to take over as the leader. It declines if its disk or store hangs, or if
+            // its store is broken.
             MessageClass::TimeoutNow if self.report().stalled => return,
             MessageClass::HeartbeatReply if self.role.leads && message.term == self.role.term => {
                 self.hear_report(from, message.report);
@@ -580,8 +583,9 @@ impl Node {
         }
     }
 
-    /// Handles the leader's report that this member acknowledged entries which the leader never had. The histories
-    /// differ if this member considers such an entry committed.
+    /// Handles the leader's report that this member acknowledged entries beyond the end of the leader's log. Raft
+    /// guarantees that a leader has every committed entry. So if this member has committed one of those entries, the
+    /// two logs have diverged, which happens only if a member's files were lost or replaced.
     fn hear_log_differs(&mut self, from: u64, differs: LogDiffers) {
         let is_of_leader = self.consensus.leader() == from && self.consensus.term() == differs.term;
         if is_of_leader && self.consensus.commit() > differs.last_index {

@@ -16,9 +16,9 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Number of committed but unapplied commands above which new commands are refused. It equals the number of commands
-/// that may wait at one member. Otherwise the commands that one client piles up during a disk stall would cause other
-/// clients to be refused.
+/// Number of committed but unapplied commands above which new commands are refused. It is as high as the number of
+/// commands that may wait at one member (`NodeConfig::waiting_max`). A disk stall can fill that queue, and all of it
+/// commits at once when the stall ends. With a lower limit, such a burst would get other clients refused.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// Size of the committed but unapplied entries above which new commands are refused, bytes.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -34,8 +34,8 @@ const CHANGES_MAX: usize = 64;
 /// Maximum number of processes per member whose sequence numbers are remembered to detect duplicate forwards.
 const PROCESSES_MAX: usize = 64;
 
-/// Identifies the process that sent a `Forward`. Neither field shows which process is newer, because a member may start
-/// from an older copy of its folder.
+/// Identifies the process that sent a `Forward`. Processes can be told apart but not ordered by age: `id` is random,
+/// and `incarnation` goes back if a member starts from an older copy of its folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
     incarnation: u64,
@@ -117,8 +117,9 @@ pub(crate) struct Proposals {
     forwarded_bytes: usize,
     /// Sequence number of the latest `Forward` that this process sent.
     sequence: u64,
-    /// Commands that were forwarded up to this sequence number may be in entries that a snapshot skipped, so a leader
-    /// change must not queue them again.
+    /// The value of `sequence` when this member last received a snapshot. Commands forwarded until then may have been
+    /// committed in entries that the snapshot replaced and that this member never saw. So `committed_entry` must not
+    /// queue them again after a leader change.
     unseen_sequence: u64,
     /// The term of the newest committed entry.
     committed_term: u64,
@@ -195,8 +196,8 @@ impl Proposals {
     }
 
     /// Queues the commands that another member forwarded. `leads` says whether this member leads in the term that the
-    /// message names. `since_term` is the term in which this process started: a message from that term or an earlier
-    /// one is dropped, because the previous process may have received it, too.
+    /// message names. `since_term` is the term in which this process started. A message from that term or an earlier
+    /// one is dropped, because it may be a duplicate whose commands this member proposed before it restarted.
     pub(crate) fn add_forwarded(
         &mut self,
         now_ms: u64,
@@ -437,10 +438,10 @@ impl Proposals {
     /// Records that an entry is committed. All earlier entries must have passed through this function and
     /// [`Self::committed`].
     ///
-    /// The first committed entry of a term settles which entries of earlier terms are in the log. A command that was
-    /// forwarded or appended in an earlier term and is not committed by then never will be, so it returns to the front
-    /// of the queue. Membership changes are not queued again, because an earlier leader may still report that it
-    /// refused one.
+    /// Once an entry of a new term is committed, no further entry of an earlier term can be. So a command that was
+    /// forwarded or appended in an earlier term and is still uncommitted is lost, and it returns to the front of the
+    /// queue for a retry. Membership changes are not retried: the earlier leader's refusal may still be on its way, and
+    /// the caller would then be told of a failure although the retry may succeed.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
@@ -451,8 +452,8 @@ impl Proposals {
         }
         self.committed_term = term;
 
-        // Queue the overwritten batches again. Terms only grow in the log, so these batches come first. Batches of the
-        // new term remain valid.
+        // Batches of earlier terms that are still in `written` were overwritten by another leader, so queue their
+        // commands again. `written` is sorted by term, so they are at its front. Batches of the new term stay.
         let older = self.written.partition_point(|written| written.term < term);
         for written in self.written.drain(..older).rev() {
             for waiting in written.commands.into_iter().rev() {
@@ -460,7 +461,8 @@ impl Proposals {
             }
         }
 
-        // Queue the commands that were forwarded to earlier leaders again, unless a snapshot may contain them.
+        // Also retry the commands that were forwarded to earlier leaders, except those that may have been committed
+        // unnoticed, as part of a snapshot.
         let unseen = self.unseen_sequence;
         let is_lost = |forwarded: &Forwarded| {
             forwarded.term < term && forwarded.sequence > unseen && !is_change(&forwarded.command)

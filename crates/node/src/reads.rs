@@ -1,8 +1,9 @@
 //! The queue of linearizable reads, which use Raft's read-index protocol.
 //!
-//! Each read has a ticket. A ticket waits for the next read-index round, then for the result of that round, and then
-//! until the store has applied the resulting index. One round serves all tickets that were waiting when it began; later
-//! tickets wait for the next round. This module tracks only the tickets, and Raft runs the rounds.
+//! Each read is identified by a number, its ticket. A ticket waits for the next read-index round, then for the result
+//! of that round, and then until the store has applied the resulting index. One round serves all tickets that were
+//! waiting when it began; later tickets wait for the next round. This module tracks only the tickets, and Raft runs the
+//! rounds.
 //!
 //! Every ticket is answered exactly once. It succeeds only when the store has applied everything that was committed at
 //! some moment after the ticket arrived.
@@ -21,9 +22,9 @@ struct Ticket {
 
 /// The read-index round in progress.
 struct Round {
-    /// The counters of the round's first and latest request. Each retry has a new counter, because a reply confirms
-    /// only the reads that arrived before its own request. All tickets of this round arrived before the first request,
-    /// so a reply to any of the requests confirms them.
+    /// The sequence numbers of the round's read-index requests, from the first attempt to the latest retry. A reply is
+    /// valid for the reads that arrived before its request was sent. All tickets of this round arrived before the first
+    /// attempt, so a reply to any request in this range confirms them.
     counters: RangeInclusive<u64>,
     tickets: Vec<Ticket>,
     asked: Asked,

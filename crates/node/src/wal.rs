@@ -33,14 +33,16 @@ pub use reader::LogReader;
 
 /// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
-/// Size of the writes that fill a new file with zeros, in bytes. Linux caches each write as one unit, and walks the
-/// whole unit on every later small write into it. With 1 MiB, writing and syncing a frame takes a third more CPU time.
+/// Size of the writes that fill a new file with zeros, in bytes. Linux's page cache keeps the data of each write as one
+/// unit (a folio), and every later small write into that range iterates over the whole unit. With chunks of 1 MiB,
+/// writing and syncing a frame takes a third more CPU time.
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
 /// The frame buffer is freed after a write if its capacity exceeds this many bytes.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// Lowest incarnation number. Releases that wrote format version 1 used the wall clock in nanoseconds as the
-/// incarnation. Peers may remember such numbers, and this value is above all of them.
+/// Lowest incarnation number; see [`Wal::next_incarnation`]. Incarnations must grow with each start of a member.
+/// Releases that wrote format version 1 used the wall clock in nanoseconds, and peers may remember such a number, so
+/// this value is above all of them.
 const INCARNATION_BASE: u64 = 1 << 63;
 
 /// Settings of the write-ahead log.
@@ -117,9 +119,9 @@ impl Recovered {
         self.entries.get(usize::try_from(decided).unwrap_or(usize::MAX)..).unwrap_or_default()
     }
 
-    /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
-    /// entry's index and term. A store may be ahead of its log only if it has just come from another member, that is,
-    /// if `received_index` is its applied index.
+    /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry, whose index and term
+    /// are `applied`. The log may lack that entry in one case: the store came from another member as a snapshot, and
+    /// has applied nothing since. `received_index` then equals the applied index.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -222,7 +224,8 @@ impl Wal {
     }
 
     /// Reads as much of a damaged log as possible. Also returns the damage if it affects data that a store at
-    /// `applied_index` still needs. A member may continue from the result only if the rest of its cluster is gone.
+    /// `applied_index` still needs. The result may lack entries and votes that this member has acknowledged, so a
+    /// member may continue from it only if the rest of its cluster is gone.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -363,8 +366,8 @@ impl Wal {
     /// deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // An empty active segment has not recorded the log's position and hard state yet, so the older segments must
-        // stay.
+        // Recovery needs the log's position and hard state, which a segment records only with its first frame. So the
+        // older segments must stay while the active one is empty.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to
@@ -376,8 +379,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Keeps released segments that contain entries at or after `from` for a [`LogReader`], up to `bytes_max` in total.
-    /// With a `from` of `u64::MAX`, no segment is kept.
+    /// Sets which segments [`Self::truncate`] keeps for a backup's [`LogReader`]: those with entries at or after
+    /// `from`, up to `bytes_max` in total. With a `from` of `u64::MAX`, no segment is kept.
     pub fn hold(&mut self, from: u64, bytes_max: u64) -> Result<(), DiskError> {
         self.check_usable()?;
         let result = self.held.want(&*self.disk, &self.folder, from, bytes_max);
@@ -515,7 +518,8 @@ impl Wal {
 
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
-            // The end mark is not synced. Losing it only makes a missing newer segment harder to detect.
+            // End the old segment with an empty frame which says that another segment follows. Recovery uses it only to
+            // notice that the newest segment is missing. Losing it in a crash loses no data, so it is not synced.
             format::encode_frame(&mut self.buffer, Frame { mark, offset: full.offset, number: SUCCEEDED }, [].iter());
             if full.offset + self.buffer.len() as u64 <= full.file_bytes {
                 full.file.write_at(&self.buffer, full.offset)?;
@@ -575,7 +579,8 @@ impl Wal {
 enum Filling {
     /// The file is filled with zeros. Later writes then change no metadata, which makes syncs twice as fast.
     Zeros,
-    /// Only the length is set, because an append is waiting for the segment.
+    /// Only the file's length is set. This is used when an append waits for the segment, since writing zeros would
+    /// delay that append.
     Length,
 }
 
@@ -593,7 +598,8 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
 }
 
 /// Creates a segment from a spare or a new file. The header is durable before the file gets the segment's name, and the
-/// name is durable before any frame is written. So a segment with an invalid header is always damaged.
+/// name is durable before any frame is written. So a crash cannot leave a segment with an invalid header, and recovery
+/// treats such a header as damage.
 fn make_segment(
     disk: &dyn Disk,
     folder: &str,
@@ -624,7 +630,8 @@ fn make_segment(
     Ok(Active { sequence, file, file_bytes, offset: FIRST_FRAME_OFFSET, index_max: 0, mark })
 }
 
-/// Returns the space that a frame with this body needs in a segment, including room for the end mark after it.
+/// Returns the space that a frame with this body needs in a segment, including room for the empty frame that `rotate`
+/// writes at the end of a segment.
 fn room_for(body_bytes: usize) -> u64 {
     format::frame_bytes(body_bytes) + format::frame_bytes(0)
 }

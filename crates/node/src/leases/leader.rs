@@ -1,9 +1,9 @@
 //! The leader's side of the lease protocol: serves lease requests, replies once a quorum has the result, and picks the
 //! leases that expire.
 //!
-//! The leader serves no request and expires no lease before its recovery is complete. It does not renew a lease whose
-//! expiry it has proposed. A request waits for the store only if an unapplied entry changes that same lease, so all
-//! other leases survive even if every disk stalls.
+//! A new leader first collects the deadlines of a quorum (the recovery), and until then it serves no request and
+//! expires no lease. It does not renew a lease whose expiry it has proposed. A request waits for the store only if an
+//! unapplied entry changes that same lease, so clients can renew all other leases even if every disk stalls.
 
 use super::LeaseClocks;
 use super::recovery::Recovery;
@@ -12,13 +12,13 @@ use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{DeadlinesReply, LeaseExpire, LeaseReply, LeaseRequest, LeaseUpdateAck};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Maximum number of expiries in one entry. Only one such entry is in flight at a time, so that clients' commands get
-/// their turn in between.
+/// Maximum number of `LeaseExpire` commands in one log entry. The leader proposes the next such entry only after the
+/// previous one is applied, so that clients' commands get their turn in between.
 const EXPIRIES_MAX: usize = 1_000;
 /// Delay before an expiry is proposed again if it had no effect, for example under a CORRUPT alarm, ms.
 const EXPIRY_RETRY_MS: u64 = 500;
 
-/// The process that waits for a reply.
+/// The sender of a lease request: a member, and the run of its process that waits for the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Asker {
     pub(crate) member: u64,
@@ -61,7 +61,8 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// A sequence number that covers every acknowledged renewal, including those of earlier terms.
+    /// A follower whose deadlines are complete up to this sequence number has every renewal that was acknowledged to a
+    /// client, in this term or an earlier one.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -130,8 +131,8 @@ impl LeaseLeader {
         self.phase = Phase::Serving;
     }
 
-    /// Records the name of a follower's copy. A new name means that the follower needs all deadlines, so its stream
-    /// restarts.
+    /// Records the id of a follower's copy of the deadlines, as reported in a heartbeat reply. The follower changes
+    /// this id when it needs all deadlines, for example after a restart, so a new id restarts its stream of updates.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
@@ -172,8 +173,9 @@ impl LeaseLeader {
             self.changing.remove(&change);
         }
 
-        // The store has applied the proposed expiries. If one had no effect, for example during a CORRUPT alarm, its lease still
-        // exists. A short new deadline makes the leader propose that expiry again. `extend` ignores leases that are gone.
+        // The store has applied the proposed expiries. If one had no effect, for example during a CORRUPT alarm, its
+        // lease still exists. A short new deadline makes the leader propose that expiry again. `extend` ignores leases
+        // that are gone.
         if self.expiring_index <= index {
             for id in std::mem::take(&mut self.expiring) {
                 clocks.extend(now_ms, id, EXPIRY_RETRY_MS);
@@ -197,8 +199,9 @@ impl LeaseLeader {
 
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
-            // Wait for a committed change of this lease, because another member may already have reported it to a
-            // client. An uncommitted change is ordered after this request.
+            // If a grant or revocation of this lease is committed but not applied here, the request must wait: another
+            // member may already have applied it and told a client. No client knows of an uncommitted change, so the
+            // request may take effect before it. A renewal also waits for the outcome of a proposed expiry.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
             if is_changed || (renews && self.expiring.contains(&id)) {
@@ -231,7 +234,7 @@ impl LeaseLeader {
         }
     }
 
-    /// Returns the followers whose copies are complete up to `sequence`.
+    /// Returns the followers that have acknowledged all of the leader's deadline changes up to `sequence`.
     fn holders(&self, sequence: u64) -> impl Iterator<Item = u64> {
         self.streams.iter().filter(move |(_, stream)| stream.complete >= sequence).map(|(&id, _)| id)
     }
@@ -256,8 +259,8 @@ impl LeaseLeader {
         self.is_serving() && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
     }
 
-    /// Returns the expiries of the leases that are due, which the caller must propose as the entry at `index`. Returns
-    /// none while earlier expiries are in flight.
+    /// Returns a `LeaseExpire` command for each overdue lease, up to [`EXPIRIES_MAX`]. The caller must propose them as
+    /// the entry at `index`. Returns none until the store has applied the previous such entry.
     pub(crate) fn take_expiries(&mut self, now_ms: u64, index: u64, clocks: &mut LeaseClocks) -> Vec<LeaseExpire> {
         if !self.expiring.is_empty() {
             return Vec::new();

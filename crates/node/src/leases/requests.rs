@@ -1,7 +1,7 @@
 //! Tracks the lease renewals and TTL queries of local callers until the leader answers them.
 //!
-//! Serving a request twice does no harm, so an unanswered request is simply sent again. Each ticket gets exactly one
-//! reply or refusal.
+//! Serving a request twice does no harm, so an unanswered request is simply sent again. A request is identified by a
+//! number, its ticket. Its caller gets exactly one reply or refusal.
 
 use quorate_proto::quoratepb::LeaseRequest;
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! The leader's stream of deadline updates to one follower. It uses go-back-N over the sequence of deadline changes.
 //!
-//! The stream needs no retransmission buffer, because the leader's table has the newest change of every lease.
+//! The stream needs no retransmission buffer. Only the newest deadline of each lease matters, and the leader reads it
+//! from [`LeaseClocks`] again when it resends.
 
 use super::{ITEMS_PER_MESSAGE_MAX, LeaseClocks};
 use quorate_proto::quoratepb::{LeaseUpdate, LeaseUpdateAck};
@@ -11,20 +12,23 @@ const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 /// The sequence numbers that the leader has sent to one follower, and that the follower has acknowledged.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// The name of the follower's copy.
+    /// The id of the follower's copy of the deadlines. Updates and acknowledgements carry it, so that messages for an
+    /// earlier copy, such as the one before a restart, are ignored.
     pub(super) copy: u64,
-    /// How often the leader has gone back to resend. It ensures that the leader goes back only once for each gap.
+    /// How often the leader has gone back to resend. Acknowledgements echo this number. Several of them may report the
+    /// same gap, and only the first still has the current number, so the leader goes back once for each gap.
     attempt: u64,
     sent: u64,
     received: u64,
-    /// The follower's deadlines are no earlier than the leader's were at this sequence number.
+    /// The sequence number at which the follower was last fully up to date: it holds each deadline that the leader had
+    /// at that point, or a later one. Unlike `received`, it stays put while the follower catches up.
     pub(super) complete: u64,
     /// Whether the follower is catching up. If so, the next update does not wait for a tick.
     is_behind: bool,
 }
 
 impl Stream {
-    /// Creates the stream for an empty copy.
+    /// Creates the stream for a follower that needs all deadlines.
     pub(super) fn new(copy: u64) -> Self {
         Self { copy, is_behind: true, ..Self::default() }
     }
@@ -44,7 +48,8 @@ impl Stream {
         let (deadlines, through) = if is_wanted && after - self.received < WINDOW {
             clocks.changed_after(now_ms, after)
         } else if is_tick && self.complete < after {
-            // An empty update reveals whether an earlier update or its acknowledgement was lost.
+            // The follower has not confirmed all updates. Send an empty one: the reply either reports a gap, if an
+            // update was lost, or replaces a lost acknowledgement.
             (Vec::new(), after)
         } else {
             return None;

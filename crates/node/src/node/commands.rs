@@ -15,9 +15,9 @@ use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 /// Maximum number of a leader's batches that are not yet durable on its own disk. At this limit, commands gather for
 /// the next batch.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
-/// How long a leader delays the next batch while its newest batch is uncommitted, ms. Within a data center a batch
-/// commits sooner, so commands gather until the commit, and each fsync and message serves more of them. On slower
-/// networks, batches overlap.
+/// How long a leader waits for its newest batch to commit before it proposes the next one anyway, ms. Within a data
+/// center the commit comes sooner. The commands that arrive until then form one batch, and share its fsync and
+/// messages. On slower networks this limit ends the wait, so several batches are in flight at once.
 const OVERLAP_AFTER_MS: u64 = 2;
 
 impl Node {

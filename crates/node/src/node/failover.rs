@@ -1,8 +1,9 @@
 //! Fast failover: starts an election without waiting for the election timeout.
 //!
 //! A refused connection proves that the leader's process is gone. Its followers then campaign in the order of their
-//! ids, which avoids split votes. Members that have just started use the same order. If the leader is only silent, a
-//! follower keeps an early pre-vote request and answers it when its own election timeout ends.
+//! ids, which avoids split votes. Members that have just started use the same order. If the leader is only silent, the
+//! followers wait for their election timeouts. A follower that gets a pre-vote request shortly before its own timeout
+//! ends keeps the request, and answers it at the timeout.
 //!
 //! A follower forgets its leader only if the leader's address refuses connections, or if the leader was silent for an
 //! election timeout. The next message from the leader restores it.
@@ -55,8 +56,8 @@ impl Node {
         }
 
         self.consensus.forget_leader();
-        // Another follower may have noticed the loss first, and this member ignored its pre-vote request because it
-        // still had a leader. In that case the other follower goes first.
+        // Another follower may have noticed the loss first, and sent a pre-vote request that this member ignored
+        // because it still had a leader. If so, answer that request now, and give its sender time to win.
         let rank = self.failover_rank();
         if let Some(PreVoteRequest { tick, from, message }) = self.failover.pre_vote.take()
             && self.ticks <= tick + PRE_VOTE_KEPT_TICKS
@@ -72,9 +73,9 @@ impl Node {
 
     /// Advances Raft by one tick.
     ///
-    /// Members tick at different moments, so the first pre-vote request may arrive just before this member's election
-    /// timeout ends, while Raft still ignores such requests. This member answers the request when its timeout ends, and
-    /// does not campaign against the sender.
+    /// When a leader falls silent, its followers time out at slightly different moments. So another follower's pre-vote
+    /// request may arrive just before this member's election timeout ends, while Raft still ignores such requests. This
+    /// member then answers the saved request when its timeout ends, instead of campaigning against the sender.
     pub(super) fn tick_consensus(&mut self) {
         // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
         if self.consensus.has_voted() && !self.writes.is_empty() {
@@ -105,9 +106,10 @@ impl Node {
         self.consensus.other_voters().into_iter().filter(before).count() as u64
     }
 
-    /// Counts down to the next campaign, once per tick. Pre-votes do not change the term, so they can be repeated
-    /// quickly. Once a real election has begun, Raft's timeouts take over: an election takes two fsyncs, and each new
-    /// campaign would restart it.
+    /// Counts down to the next campaign, once per tick. A campaign begins with a pre-vote, which does not change the
+    /// term and so can be repeated quickly. The countdown stops once an election is under way, and Raft's slower
+    /// timeouts take over: the candidate and then the voters must fsync their votes, and a new campaign would interrupt
+    /// them.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
             Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,
@@ -117,9 +119,8 @@ impl Node {
         }
     }
 
-    /// Schedules a campaign shortly after start-up, which is safe because a new process has promised nothing to a
-    /// leader. If a leader exists, its followers ignore the pre-vote request, and its heartbeat cancels further
-    /// campaigns.
+    /// Schedules a campaign shortly after start-up, instead of after a full election timeout. This does not disturb an
+    /// existing leader: its followers ignore the pre-vote request, and its heartbeat cancels further campaigns.
     pub(super) fn begin_early_election(&mut self) {
         if self.config.early_election {
             self.failover.campaign_in_ticks = Some(EARLY_ELECTION_TICKS + self.failover_rank());
@@ -134,8 +135,9 @@ impl Node {
     /// Schedules a campaign for after every other voter has had its turn. The campaign is cancelled if a leader appears
     /// first.
     ///
-    /// A leader that was deposed by a higher term also calls this. The member with the higher term may lack entries
-    /// that only the deposed leader has, and could then never win.
+    /// A leader also calls this when a message with a higher term makes it step down. The sender may lack entries that
+    /// the former leader has, and then cannot get its vote. So the former leader campaigns soon, instead of leaving the
+    /// cluster without a leader for an election timeout.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());

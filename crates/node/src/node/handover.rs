@@ -1,8 +1,9 @@
 //! Transfers leadership, either on request or because the leader's disk or store hangs.
 //!
-//! A leader with a hanging disk or store keeps sending heartbeats, so no election would replace it. Instead, the leader
-//! appends an empty probe entry. It hands over only to a voter that has written and applied this entry, and so has made
-//! progress since the stall began. If all disks hang, the leader stays and keeps renewing leases.
+//! A leader with a hanging disk or store keeps sending heartbeats, so no election would replace it. It must hand over
+//! by itself. To find a healthy successor, it appends an empty entry, the probe. A voter that applies the probe has
+//! made progress since the stall began, and may take over. If all disks hang, no voter qualifies, so the leader stays
+//! and keeps renewing leases.
 
 use super::Node;
 use bytes::Bytes;
@@ -10,9 +11,9 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// How many extra election timeouts a transfer gets while the successor is catching up.
+/// How often a leadership transfer is restarted after a timeout if the successor still lacks log entries.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
-/// How many extra election timeouts a transfer gets in total.
+/// How often a leadership transfer is restarted in total. Each restart gives the successor another election timeout.
 const EXTENSIONS_MAX: u32 = 3;
 
 /// The state of stall detection and of the current leadership transfer.
@@ -125,13 +126,14 @@ impl Node {
     /// Restarts a transfer that Raft has aborted, if the successor is still likely to take over.
     ///
     /// Raft aborts a transfer after one election timeout, but a slow successor may need that long just to catch up. A
-    /// successor that has caught up is syncing its vote. If the leader appended another entry at that point, the
-    /// successor would depose the leader but could not win the election.
+    /// successor that has caught up is probably a candidate already, and is syncing its own vote. After an abort the
+    /// leader would append entries again. The successor's higher term would then depose the leader, but its log would
+    /// be too short to win the election. Restarting the transfer keeps the leader from appending.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // A candidate is silent until its vote is durable. It may have to wait for a running fsync and then for its
-        // own.
+        // A successor that has caught up may be a candidate, which sends nothing until its vote is durable. That can
+        // take two fsyncs, one in progress and one for the vote, so tolerate two election timeouts of silence.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
 
@@ -153,8 +155,8 @@ impl Node {
             return;
         }
 
-        // Replace an old probe, because a follower that applied it may have stalled since. Keep an uncommitted probe,
-        // because a second one would prove nothing.
+        // Replace an old probe, because a follower that applied it may have stalled since. But keep it while it is
+        // uncommitted: no follower could apply a later probe before this one.
         let age_max = 4 * self.config.election_ticks as u64;
         let commit = self.consensus.commit();
         self.handover.probe.take_if(|probe| self.ticks >= probe.tick + age_max && commit >= probe.index);

@@ -20,8 +20,8 @@ use std::collections::BTreeMap;
 
 /// The message type that accompanies a store sent for a repair. Raft has no such type and never sees these messages.
 const REPAIR: u32 = 1_000;
-/// Election timeouts after which a member sends its repair request to the next member. A small store has arrived by
-/// then. If a large store is still arriving, the receiving member refuses the second transfer.
+/// How long a member waits for a replacement store before it asks the next member, in election timeouts. A small store
+/// arrives within this time. If a large store is still arriving, the member that asked refuses the second transfer.
 const ASK_ELECTIONS: u64 = 10;
 
 /// The state of the digest rounds, of the alarm, and of the store's repair.
@@ -53,8 +53,8 @@ struct Rounds {
     next_ms: u64,
     /// The commit index when the newest round started. That round compares all changes up to this index.
     opened_at: Option<u64>,
-    /// The members that lagged when the newest round started. A snapshot may make them skip that round, so another
-    /// round starts when one of them has caught up.
+    /// The members that lagged when the newest round started. Such a member may catch up by snapshot, and then never
+    /// applies the round's entry and reports no digest. So another round starts when one of them has caught up.
     lagging: Vec<u64>,
 }
 
@@ -152,11 +152,11 @@ impl Node {
         }
     }
 
-    /// Returns whether this member leads and no other member has the data. That is so if all other members are active
-    /// and need a snapshot from this member, or if the log shows that there are no other members.
+    /// Returns whether this member leads and no other member could supply a replacement store. That is so if there are
+    /// no other members, or if all of them are active and wait for a snapshot from this member.
     ///
-    /// The second case counts only once an entry of this leader's term is committed. Until then, the store's table of
-    /// members and the known commit index may both be older than the log.
+    /// An empty list of other members is trusted only once an entry of this leader's term is committed. Until then, the
+    /// log may hold an entry that adds a member and that is not yet known to be committed.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()

@@ -1,8 +1,8 @@
 //! Connects the lease protocol of [`crate::leases`] to Raft: routes its messages, checks their terms, and supplies the
 //! quorum rule.
 //!
-//! A member takes part in the protocol only in a term that is durable on its disk. So after a crash it cannot help the
-//! leader of an older term.
+//! A follower answers a leader's lease messages only once that leader's term is durable on its disk. Otherwise it could
+//! forget the term in a crash, and then acknowledge renewals of a deposed leader that the new leader never learns of.
 
 use super::Node;
 use crate::api::{Effect, Refusal};
@@ -33,8 +33,8 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // An import from etcd sets `remaining_s`, and the field is present only until a member has run on the data. So
-        // if it is set, this is the member's first start, and the member cannot have lost renewals in a restart.
+        // Only an import from etcd sets `remaining_s`, and only the first process after the import sees it. So if it is
+        // set, there was no earlier process whose in-memory renewals this one could have lost.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -53,8 +53,9 @@ impl Node {
         self.feature_level >= FeatureLevel::V0_3
     }
 
-    /// Returns whether the current leader has begun to renew leases. Heartbeats do not prove this: a leader whose first
-    /// entry hangs sends heartbeats but renews nothing.
+    /// Returns whether the current leader has begun to renew leases. Heartbeats do not prove this: a new leader sends
+    /// them at once, but renews nothing until it has applied the first entry of its term and collected the deadlines.
+    /// Also returns `true` if there are no leases, or if renewals go through the log.
     pub(super) fn are_leases_served(&self) -> bool {
         let Leases { leader, copy, clocks, .. } = &self.leases;
         let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
@@ -67,7 +68,8 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // If only this member was partitioned, the leader's deadlines are the correct ones, so request them all.
+            // The cluster may have had a leader all along while this member was cut off. Then the extension was too
+            // generous, so ask the leader to send all its deadlines, which overwrite the local ones.
             self.leases.copy.request_all();
         }
     }
@@ -153,8 +155,9 @@ impl Node {
         let is_needed = self.renews_in_memory();
         let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
 
-        // Clients cannot renew until the leader serves, so the deadlines are extended by the time without service: once
-        // before the voters' deadlines are merged in, and once more for the duration of the recovery.
+        // Clients cannot renew leases until the leader serves, so `give_back` extends all deadlines by the time without
+        // service. It runs twice: before the recovery, for the time without a leader, and after it, for the time that
+        // the recovery took.
         let mut give_back = |clocks: &mut LeaseClocks| {
             clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
         };
@@ -211,8 +214,9 @@ impl Node {
         }
     }
 
-    /// Returns whether a quorum of the current voters has every acknowledged renewal. The voters may change only then,
-    /// because a quorum of the next configuration is guaranteed to overlap only with a quorum of the current one.
+    /// Returns whether a quorum of the current voters has every acknowledged renewal. A membership change waits for
+    /// this. Each quorum after the change overlaps each quorum of the current voters, so a later leader finds these
+    /// renewals. It need not overlap a quorum of an older configuration.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))

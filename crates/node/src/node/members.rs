@@ -4,8 +4,8 @@
 //! leader also ends a joint configuration, even if an earlier leader began it. The rules that all members check when a
 //! change is committed are in [`quorate_store::meta::members`].
 //!
-//! A leader never proposes the entry that takes away its own vote. It hands over first, and its successor proposes the
-//! entry.
+//! A leader does not propose the entry that removes it from the voters. It hands over first, and its successor proposes
+//! the entry.
 
 use super::Node;
 use crate::api::{Effect, Refusal};
@@ -25,8 +25,8 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it hands over, when a joint configuration replaces it. By then the successor knows
-/// that it is a voter and can campaign.
+/// Ticks that a leader waits before it hands over, once it is in a joint configuration that removes it. The delay lets
+/// the promoted learner find out that it is a voter, since only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
 /// A learner may be promoted when it has this many tenths of the leader's log, as in etcd.
 const READY_TENTHS: u64 = 9;
@@ -34,8 +34,8 @@ const READY_TENTHS: u64 = 9;
 /// The leader's state for membership changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The commit index one tick ago. A learner that has reached it counts as caught up. It is `None` in a leader's
-    /// first tick.
+    /// The commit index one tick ago. A learner whose log reaches this index counts as caught up. It is `None` in a
+    /// leader's first tick.
     commit_before: Option<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
@@ -120,7 +120,8 @@ impl Node {
 
         match change.action() {
             Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
-            // A sole voter has no successor until the joint configuration begins, so it proposes its own replacement.
+            // The promotion replaces this leader, so a successor should propose it. A sole voter is the exception: it
+            // has no successor yet, so it proposes the joint change itself, and `hand_over_when_replaced` follows.
             Action::Promote
                 if change.replaces == self.config.id
                     && members.check(change).is_ok()

@@ -40,9 +40,10 @@ impl Node {
         }
     }
 
-    /// Sends a read-index request, for which the leader checks that a quorum still follows it. Every request has a new
-    /// context. With a reused context, Raft would let a late reply to the first request confirm all reads that arrived
-    /// before the retry.
+    /// Sends a read-index request, for which the leader checks that a quorum still follows it. Every request, even a
+    /// retry, gets a new context. Raft confirms a request together with all requests queued before it. With a reused
+    /// context, a late heartbeat reply for the first attempt would thus confirm requests that are newer than that
+    /// reply.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);

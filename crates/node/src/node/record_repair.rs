@@ -3,8 +3,8 @@
 //! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair` knows
 //! which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
-//! The member never gives up while it knows no leader. It may be partitioned from the others, or it may be the only
-//! member that can lead once it has its records.
+//! The member does not give up while it knows no leader. Its requests may be failing only because of a partition. It
+//! may also be the only member that can lead, which it can do once its records are repaired.
 
 use super::Node;
 use crate::api::Effect;
@@ -56,8 +56,8 @@ impl Node {
             return;
         }
         if self.record_repair.asked == others.len() {
-            // Every member has been asked once. Try to hand over, because another leader would not have to wait for
-            // these records.
+            // Every member has been asked once, and records are still missing. If this member leads, try to hand over:
+            // entries that need these records cannot be applied here, but may be on another member.
             self.transfer_leader(0);
         }
 
@@ -68,8 +68,9 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes a member's copies to the store. If records are still missing afterwards, the next member is asked at
-    /// once. After the last member of a round, the next request waits for its timeout.
+    /// Passes another member's copies of the records to the store. If some are still missing afterwards,
+    /// `records_wanted` is called again and asks the next member at once. Once all members have been asked, the next
+    /// round waits for the election timeout of the last request.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

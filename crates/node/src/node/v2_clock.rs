@@ -1,9 +1,9 @@
 //! The clock by which keys of the v2 API expire.
 //!
-//! Deadlines of v2 keys look like wall-clock times, but they are measured on the leader's steady clock. The leader
-//! writes its reading into every v2 command, and the next leader continues from the last reading in the log. When this
-//! clock drifts away from the wall clock, the leader shifts the clock and all deadlines by the same amount. So no key
-//! expires before its TTL has passed.
+//! Deadlines of v2 keys look like wall-clock times, but they are measured on the leader's steady (monotonic) clock. The
+//! leader writes its reading into every v2 command, and the next leader continues from the last reading in the log.
+//! When this clock drifts away from the wall clock, the leader shifts the clock and all deadlines by the same amount,
+//! which leaves each key's remaining time unchanged. So setting the wall clock never makes a key expire early.
 
 use super::Node;
 use quorate_proto::quoratepb::command::Operation;
@@ -13,8 +13,8 @@ use quorate_store::meta::feature_level::FeatureLevel;
 const NS_PER_MS: i64 = 1_000_000;
 /// Maximum difference between the v2 clock and the wall clock before the leader shifts the v2 clock, ns.
 const DRIFT_NS_MAX: u64 = 500_000_000;
-/// Interval at which the leader writes a reading into the log while any key has a deadline, ms. A restart of all
-/// members sets the clock back by at most this much.
+/// Interval at which the leader writes the v2 clock's time into the log while any key has a deadline, ms. After a
+/// restart of all members the clock resumes from the last time in the log, so it goes back by at most this much.
 const READING_INTERVAL_MS: u64 = 1_000;
 
 /// A clock's value, and the time on this member's steady clock at which it had that value.
@@ -35,13 +35,14 @@ impl Reading {
 /// The clock readings that a member keeps.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
-    /// The newest reading in the applied log. The leader took it before this member applied it, so it is never ahead of
-    /// the leader's clock.
+    /// The newest v2 time in the applied log, paired with the moment at which this member applied it. The leader read
+    /// its clock before that moment, so a time extrapolated from this reading lags the leader's clock.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
-    /// This member's clock as the leader. It is set once the store has applied all readings of earlier leaders.
+    /// The v2 clock that this member runs while it leads. It is `None` until the store has applied all entries of
+    /// earlier terms, because it continues from the last reading in them.
     own: Option<Reading>,
-    /// Index of the newest expiry that this leader proposed.
+    /// Index of this leader's newest `V2Expire` entry. The leader proposes the next one only after this one is applied.
     expiry_index: u64,
 }
 
@@ -94,7 +95,8 @@ impl Node {
         }
     }
 
-    /// Records a reading of the wall clock. A leader then proposes the expiry of the keys that are due.
+    /// Records a reading of the wall clock. `deadline_ns` is the earliest deadline of any v2 key. A leader proposes a
+    /// `V2Expire` if that deadline has passed, or if it is time to write the v2 clock into the log again.
     pub(super) fn hear_time_of_day(&mut self, now_ms: u64, reading: Reading, deadline_ns: Option<i64>) {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);

@@ -21,7 +21,8 @@ const CATCH_UP_FACTOR: usize = 32;
 /// Size of the entries waiting for the disk above which a member accepts no more entries, bytes.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
 /// Size of the committed but unapplied entries above which a member accepts no more entries, bytes. It is higher than
-/// the limit at which clients' commands are refused, so that lease renewals still get through.
+/// [`BACKLOG_BYTES_MAX`], at which most client commands are refused, so that the exempt commands (lease renewals and
+/// revocations) still reach the log.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
@@ -65,9 +66,9 @@ pub(super) struct StartLog {
 }
 
 impl Node {
-    /// Returns whether the disk or the store lags so much that more entries would only fill memory. Neither needs new
-    /// entries to catch up. A broken store does not count: [`crate::apply`] limits the entries held for it, and the
-    /// member keeps acknowledging entries.
+    /// Returns whether the disk or the store lags so much that more entries would only fill memory. Refusing entries
+    /// cannot deadlock, because both can work off their backlog without new ones. The backlog of a broken store does
+    /// not count: [`crate::apply`] bounds it, and the quorum may need this member to keep acknowledging entries.
     pub(super) fn is_overloaded(&self) -> bool {
         let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
         self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
@@ -84,8 +85,8 @@ impl Node {
             self.hard_state_unwritten = Some(hard_state);
         }
         if self.durable_term < self.hard_state.term && self.consensus.is_leader() {
-            // A sole voter becomes the leader as soon as it campaigns. After a crash it could lead the same term again
-            // with different entries, so no message may reveal the term before it is durable.
+            // A sole voter becomes the leader before its new term is durable. If it crashed now, it could lead the same
+            // term again with different entries. So all messages, such as appends to learners, wait for the write.
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
@@ -97,7 +98,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // Release the held entries first. They precede the snapshot, which contains them durably.
+                // The entries in `applies_held` are older than the snapshot, so the store must get them first. They
+                // need not wait for their write any longer, because installing the snapshot makes their effects
+                // durable.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -144,8 +147,9 @@ impl Node {
         }
     }
 
-    /// Writes the commit index by itself if it has not changed for a tick. Normally it is written together with the
-    /// next entry. After all members crash, a member that restarts alone has only this index to know what is committed.
+    /// Writes the commit index to the log once it has been unchanged for a tick. Normally it is written together with
+    /// the next entry, but an idle cluster has none. After all members crash, a member that restarts alone has only
+    /// this index to know what is committed.
     pub(super) fn write_commit(&mut self) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
         if commit != self.hard_state.commit || !self.writes.is_empty() || self.installing.is_some() {
@@ -163,8 +167,9 @@ impl Node {
     /// Passes committed entries to the store. A membership change, and every entry after it, waits until the commit
     /// index is durable on this member.
     ///
-    /// The reason is that a removed member leaves permanently once the others have applied its removal. A member that
-    /// forgot the commit in a crash would then wait forever for the removed member's vote.
+    /// The reason is that a removed member shuts down for good once another member has applied its removal. If that
+    /// other member then crashed and forgot that the removal is committed, it would restart with the old voters, and
+    /// could wait forever for the removed member's vote.
     fn hand_out(&mut self, entries: Vec<CommittedEntry>, changes_members: bool) {
         if changes_members {
             self.applies_held.push_back(HeldEntries { write_number: self.write_number, entries });
@@ -211,8 +216,8 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Raft accepts an applied index only up to its durable index. After a snapshot the store is ahead of that, so
-        // report the applied index again.
+        // `Consensus::applied` caps the index at the durable end of the log. After a snapshot the store is ahead of
+        // that end until the snapshot's write completes, so report the applied index again.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -232,9 +237,10 @@ impl Node {
 
     /// Releases the log entries that were kept for the receivers of snapshots, once per tick.
     ///
-    /// A follower needs these entries until it has everything that was committed one tick ago, because the entries
-    /// written during the transfer come from the log. Its pin is also dropped if it was removed, or has been silent for
-    /// two election timeouts. A newly built snapshot keeps the log for the same time, even if no follower takes it.
+    /// After its snapshot, a follower needs the entries that were written during the transfer. Its pin keeps them until
+    /// it has everything that was committed one tick ago. The pin is also dropped if the follower was removed, or has
+    /// been silent for two election timeouts. The entries after a newly built snapshot are kept for two election
+    /// timeouts as well, even if the snapshot is sent to no follower.
     pub(super) fn unpin_snapshots(&mut self) {
         let consensus = &self.consensus;
         let ticks = self.ticks;

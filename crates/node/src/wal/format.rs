@@ -13,7 +13,8 @@ use quorate_proto::quoratepb::{ConfState, LogEntry};
 pub const FORMAT_VERSION: u32 = 2;
 /// The version whose frames carry no mark.
 const UNMARKED_VERSION: u32 = 1;
-/// File offset of a segment's first frame. The header has the sectors before it to itself.
+/// File offset of a segment's first frame. The header shares no disk sector with a frame, so a torn write of a frame
+/// cannot damage it.
 pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 /// Every frame starts at a multiple of this many bytes.
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
@@ -72,8 +73,8 @@ impl SegmentHeader {
         bytes[40..48].copy_from_slice(&self.first_frame.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.file_bytes.to_le_bytes());
 
-        // Every version has a checksum at this place, so that an older release reports an unknown version instead of
-        // damage.
+        // Every format version has a checksum at the end of the common header. So an older release can verify the
+        // header of a newer format, and reports an unknown version instead of damage.
         seal(&mut bytes[..COMMON_HEADER_BYTES]);
         if let Some(mark) = self.mark {
             bytes[64..72].copy_from_slice(&mark.to_le_bytes());
@@ -161,8 +162,8 @@ pub(super) fn encode_frame<'a>(
     seal(&mut buffer[..FRAME_HEADER_BYTES]);
 }
 
-/// Returns the offset as a frame's header stores it. Because of this field, a copy of a frame at another offset, such
-/// as inside a client's value, is invalid.
+/// Converts a file offset to the form in which a frame's header stores it. Each frame records its own offset, so a copy
+/// of a frame at another offset, such as inside a client's value, is invalid.
 fn place_of(offset: u64) -> u32 {
     (offset / FRAME_ALIGNMENT) as u32
 }

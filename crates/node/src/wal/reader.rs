@@ -153,8 +153,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // Applied entries are committed. The reader is at the end of the log, so it has seen their final
-                // versions.
+                // The commit index in the log may lag behind `applied`, but applied entries are committed too. The
+                // reader has reached the end of the log, so no unread frame can replace the buffered entries up to
+                // `applied`, and it may return them.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -209,7 +210,8 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // The segments in between are gone, and their entries may have replaced the buffered ones.
+                    // This segment does not continue from the last entry that was read, so the segments in between were
+                    // deleted. Their entries may have replaced the buffered ones.
                     self.continue_after(index);
                 }
             }
