@@ -24,8 +24,9 @@ pub fn is_append(message: &PeerMessage) -> bool {
     matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
-/// Returns whether the message carries commands, log entries or records. Such messages may be large, and those with
-/// commands or entries must stay in order. All other messages are small or rate-limited, and may overtake them.
+/// Returns whether the message carries commands, log entries, or store records for a repair. Such messages may be
+/// large, and those with commands or entries must stay in order. All other messages are small or rate-limited, and may
+/// overtake bulk messages on a separate connection.
 pub fn is_bulk(message: &PeerMessage) -> bool {
     is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
 }
@@ -71,8 +72,8 @@ mod tests {
         peer_message(PeerMessage { kind: Some(Kind::Raft(message)) }.encode_to_vec().into())
     }
 
-    /// Every message from a client or a peer passes a depth check before it is decoded. The limit must fit the smallest
-    /// stack of any thread that decodes.
+    /// A command that is nested too deeply must be refused wherever a peer message can carry it. Decoding is recursive,
+    /// so such a command could otherwise overflow the stack.
     #[test]
     fn no_depth_reaches_a_decoder() {
         for (levels, wanted) in [

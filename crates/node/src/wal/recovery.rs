@@ -29,7 +29,8 @@ pub(super) struct LogFiles {
     pub(super) active: Option<Active>,
     pub(super) spares: Vec<Spare>,
     pub(super) next_frame: u64,
-    /// Whether the log starts at a snapshot. No entry may replace a part of a snapshot.
+    /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
+    /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
     /// Whether any record has been read. A position record sets the start of the log only if it is the first record.
     has_records: bool,
@@ -102,15 +103,17 @@ pub(super) struct Salvaged {
 
 /// Reads the part of a damaged log that is useful to a store at `applied_index`.
 ///
-/// Replay can start at any segment. So if the store has applied all entries of the damaged segments, the result is the
-/// log after them. Otherwise the result is the log before the first damage.
+/// Each segment begins with its position in the log, so replay can skip earlier segments. If the store has already
+/// applied all entries of the damaged segments, the result is the log after those segments. Otherwise the result is the
+/// log before the first damage.
 pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
     let mut before_damage = None;
     let mut damage = None;
     for sequence in sequences(disk, folder).unwrap_or_default() {
         let mut found = LogFiles::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
-            // Replay cannot start at a segment without frames, which records neither position nor hard state.
+            // The replayed log is usable if it leaves no gap after `applied_index`. It must also have records: a
+            // segment without any gives neither the log's position nor Raft's hard state.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
                 return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
@@ -139,8 +142,8 @@ fn replay_all(
     found: &mut LogFiles,
 ) -> Result<(), DiskError> {
     let in_folder = |error| DiskError::io(folder, error);
-    // A process that crashed may have left file names that are not durable. Sync them, so that a later power cut cannot
-    // remove them.
+    // The previous process may have created or renamed files and crashed before it synced the folder. Sync the folder,
+    // so that a later power cut cannot remove files that this recovery relies on.
     disk.sync_dir(folder).map_err(in_folder)?;
     let names = disk.list(folder).map_err(in_folder)?;
 
@@ -169,8 +172,8 @@ fn replay_all(
                     let what = format!("the segment behind it is {sequence:016x}: segments are missing");
                     return Err(DiskError::corrupt(path, *end, what));
                 }
-                // A segment is created only after the previous one is synced, so a missing frame is damage and not a
-                // torn write.
+                // A gap in the frame numbers means that the previous segment has lost its last frames. That segment was
+                // synced before this one was created, so the cause is damage and not a torn write.
                 if segment.header.first_frame != found.next_frame {
                     let what = format!("frame {} is damaged", found.next_frame);
                     return Err(DiskError::corrupt(path, *end, what));
@@ -268,8 +271,9 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
     Ok(Frames { last, end: offset, index_max })
 }
 
-/// Checks that the log really ends at `end`, by scanning the rest of the segment. A later frame proves that a synced
-/// frame is damaged, and an end mark proves that a newer segment is missing.
+/// Checks that the log really ends at `end`, by scanning the rest of the segment for valid frames. A frame is written
+/// only after the previous one is synced, so a later frame proves that the frame at `end` is damaged and not torn. An
+/// end mark (`SUCCEEDED`) proves that a newer segment existed and is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
     let length = segment.bytes.len() as u64;
     for offset in (end..length).step_by(FRAME_ALIGNMENT as usize) {
@@ -289,9 +293,9 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 
 /// Returns whether a frame of format version 1 that lies `distance` bytes after the end of the log can be genuine.
 ///
-/// Such frames carry no mark, and a recycled segment contains old client values, which may imitate frames. A genuine
-/// end mark directly follows the last frame. Any other genuine frame leaves enough room for the frames numbered before
-/// it.
+/// Version 1 frames lack the segment's secret random mark, so an old client value in a recycled segment file can look
+/// like a frame. Its position can rule it out. A genuine end mark (`SUCCEEDED`) directly follows the last frame. Any
+/// other genuine frame lies far enough away that all frames from `next_frame` up to it fit in between.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -365,8 +369,9 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // This entry replaced an entry of an older segment. That segment was released, so the store has applied
-            // this index, and the log can start here.
+            // The entry lies at or before the start of the replayed log, so it overwrote an entry in an older segment.
+            // Segments are released only after the store has applied their entries. So the store already has this
+            // index, and the log can start here.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

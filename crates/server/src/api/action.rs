@@ -36,13 +36,14 @@ impl Arrival<'_> {
         check_size(message, self.bytes, self.request.gate().limits().request_bytes_max)
     }
 
-    /// Returns the needs of a request whose permission depends only on its method.
+    /// Returns the result of `Action::needs` for a request whose permission depends only on its gRPC method.
     fn by_method(&self, freshness: Freshness) -> Needs<'static> {
         Ok((Act::Call(self.method), freshness))
     }
 }
 
-/// The act to authorize and how fresh the users and roles must be for that, or the error for an invalid request.
+/// The result of validating a request: the `Act` to authorize, and how up to date this member's users and roles must be
+/// for that check. An invalid request gives the error for the client.
 pub(super) type Needs<'a> = Result<(Act<'a>, Freshness), Status>;
 
 /// The request message of a gRPC method.

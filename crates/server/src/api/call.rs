@@ -14,9 +14,9 @@ use quorate_proto::method::{Kind, Method};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A shorter timeout counts as expired before the call starts.
+/// A call whose client sets a timeout below this value fails at once with `DEADLINE_EXCEEDED`.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_micros(1);
-/// A longer timeout is reduced to this value.
+/// Upper limit for the timeout that a client sets. A longer timeout is reduced to this value.
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The header in which etcd's Go client reports its version.
 static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
@@ -94,7 +94,8 @@ pub(crate) struct UnaryCall<B> {
 impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
     /// Runs the call until it has an outcome or its deadline passes. The outcome must be passed to [`Self::finish`].
     ///
-    /// This method borrows the call, because a future that took it by value would store it twice.
+    /// This method takes `&mut self` to keep its future small. An `async fn` that takes `self` by value reserves space
+    /// for it twice: as the argument and as a local variable.
     pub(crate) async fn outcome(&mut self) -> Result<Reply, Status> {
         match self.deadline {
             None => self.answered().await,
@@ -129,7 +130,8 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
                 let (call, put) = decode_and_authorize(request, method, bytes).await?;
                 kv::put(&call, put).await
             }
-            // Other methods are rarer, or wait long anyway. Boxing them keeps the future of Range and Put small.
+            // A future is as large as its largest branch, so box all other methods to keep Range and Put calls small.
+            // The other methods are rarer or take long anyway, so the allocation matters little.
             _ => Box::pin(dispatch::answer(request, method, bytes)).await,
         }
     }

@@ -23,12 +23,13 @@ use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
 use std::time::Instant;
 
-/// Maximum work of a transaction that is tried as a read. A more expensive transaction that may write is proposed at
-/// once.
+/// Maximum work (see `apply::cost` in the store) of a transaction that `txn_left_to_read` tries to serve as a read. A
+/// more expensive transaction that contains writes is proposed without that attempt.
 const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to read a transaction. An attempt fails if compaction removes the revision that it reads.
 const READINGS_MAX: usize = 8;
-/// Converts the store's work for `turns::made`: this many units of work take as long as one byte of a reply.
+/// Divisor that converts the store's units of work into the unit of `turns::made`, which is the time to build one byte
+/// of a reply.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -104,8 +105,8 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
     reply
 }
 
-/// Runs a long range on another thread. Returns `None` if compaction removed the revision that the range's transaction
-/// reads.
+/// Runs a long range on another thread. Returns `None` if the range is part of a transaction, and compaction has
+/// removed the revision at which that transaction reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
     call.read_on_blocking_thread(long.holds_contents(), move || long.run()).await
 }
@@ -147,16 +148,18 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// Tries to serve a transaction that contains writes as a read. This works if its comparisons select only ranges, and
-/// costs a linearizable read instead of an entry in every member's log. Returns `None` if the transaction must be
-/// proposed. Errors of the read itself also give `None`, so that the client gets the error of the proposal.
+/// Tries to serve a transaction that contains writes as a read. This works if the branches that its comparisons choose
+/// contain no writes, and costs a linearizable read instead of an entry in every member's log. Returns `None` if the
+/// transaction must be proposed. A failed read also gives `None`, so that the client gets the proposal's result.
 ///
-/// The state that this member has applied only decides whether to try. The reply is read at a single revision after the
-/// read barrier, so it equals the reply that the transaction would have had in the log at that point.
+/// The comparisons are evaluated twice. The first evaluation uses possibly stale local state, and only decides whether
+/// to try. The second follows the read barrier and produces the reply from a single revision. So the reply is the same
+/// as if the transaction had gone through the log at that point.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
-    // An attempt costs as much as the transaction itself, so only cheap transactions are tried. The cost is checked
-    // again after the read barrier, because the data may grow in the meantime.
+    // Evaluating the comparisons can cost as much as applying the transaction, and is wasted if the transaction writes
+    // after all. So only cheap transactions are tried. The cost is checked again after the read barrier, because the
+    // data may grow in the meantime.
     let is_cheap = || {
         if !needs_allowance(operation) {
             return true;

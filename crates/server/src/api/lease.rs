@@ -42,7 +42,7 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// Work to list one key or lease, in bytes of a reply that take as long to encode.
+/// The cost of listing one key or lease, for `turns::made`: it takes as long as encoding this many bytes of a reply.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {
@@ -100,8 +100,9 @@ struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// Urgency of the next renewal. Only the first renewal of a stream is urgent: clients open a new stream for a
-    /// renewal that they wait for, and send background renewals on one long-lived stream.
+    /// Urgency of the next renewal. The first renewal of a stream is `Awaited` and is passed on at once, because
+    /// clients open a new stream when the application waits for a renewal. Later ones are `Background` and may wait for
+    /// a batch, because clients send periodic renewals on one long-lived stream.
     urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,
@@ -112,7 +113,8 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
     fn take_requests(&mut self, cx: &mut Context<'_>) {
         while self.end.is_none() && self.under_way.len() < RENEWALS_MAX {
             let gate = self.request.gate();
-            // A stream's only renewal in flight needs no permit, so that other streams cannot starve this one.
+            // A stream with no renewal in flight may start one without a permit. So it makes progress even if other
+            // streams hold all permits.
             let Ok(permit) =
                 (!self.under_way.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
             else {
@@ -229,7 +231,8 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
         return Ok(framed(&response));
     }
 
-    // Check each key again, because other users may have attached keys since the request was authorized.
+    // Check the read permission for each key again, because other users may have attached keys to the lease since the
+    // request was authorized.
     response.keys = reader.lease_keys(id);
     for key in &response.keys {
         call.check(Act::Range(&RangeRequest { key: key.clone(), ..RangeRequest::default() }))?;

@@ -89,7 +89,8 @@ impl Records for AnswerFields {
 /// The records of a reply that are not sent yet.
 struct Unsent<R> {
     records: R,
-    /// Bytes that the remaining records must add up to.
+    /// Encoded size of the records that are not read yet. It comes from the key index, and `take` fails if the records
+    /// turn out to have a different size.
     bytes: u64,
     /// Charges the connection for the record positions and keys that stay in memory until the client reads the reply.
     _held: Option<MemoryPermit>,

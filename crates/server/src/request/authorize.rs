@@ -14,7 +14,8 @@ use quorate_proto::method::Access;
 use quorate_store::auth::{Act, AuthError};
 use std::sync::Arc;
 
-/// Work to check the permissions for one lease, in bytes of a reply that take as long to encode.
+/// The cost of checking the permissions for one lease, for `turns::made`: it takes as long as encoding this many bytes
+/// of a reply.
 const LEASE_WORK: u64 = 128;
 
 /// How up to date the users and roles must be when a request is authorized.
@@ -24,8 +25,9 @@ pub(crate) enum Freshness {
     Applied,
     /// Uses the state after a read barrier, which also makes the handler's reads linearizable.
     Linearizable,
-    /// Allows the request if the applied state does, because the apply loop or a later read checks it again. Refuses it
-    /// only after a read barrier, because the permission may have been granted a moment ago.
+    /// Uses the state that this member has applied, but repeats a failed check after a read barrier, because the
+    /// permission may have been granted a moment ago. A check that passes on stale state is harmless, because the apply
+    /// loop or a later read checks the permission again.
     Provisional,
 }
 
@@ -42,7 +44,8 @@ impl Request {
             self.gate.handle.read_barrier().await?;
         }
         if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().auth_enabled() {
-            // The check visits every lease, even if it ends in a refusal, so it waits for the connection's turn.
+            // Authorizing a list of leases checks the keys of every lease, which can take long even if the request is
+            // refused. So wait for the connection's turn on this thread, as for other large work.
             Box::pin(turns::next(self.connection().number())).await;
             turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
         }
@@ -53,8 +56,8 @@ impl Request {
         }
     }
 
-    /// Returns the result of [`Self::authorize`] if authentication is off and the request has nothing to wait for. This spares the
-    /// most frequent calls a future.
+    /// The synchronous fast path of [`Self::authorize`], which saves the most frequent calls from creating a future.
+    /// Returns `None` if authentication is on or a read barrier is needed. The caller must then use `authorize`.
     pub(crate) fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
         let handle = &self.gate.handle;
         let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
@@ -80,14 +83,14 @@ impl Request {
         self.authorize_applied(act)
     }
 
-    /// Authorizes against the applied state, without waiting. A token whose login this member has not applied is
-    /// invalid.
+    /// Authorizes against the state that this member has applied, without waiting. If this member lags behind the state
+    /// in which the token was issued, the token is refused as invalid.
     pub(crate) fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
         self.try_authorize(act).map_err(|refusal| self.status_of(refusal))
     }
 
-    /// Authorizes like [`Self::authorize_applied`], but returns `None` if this member has not applied the token's login
-    /// yet. The caller must then [catch up](Self::catch_up) and try again.
+    /// Authorizes like [`Self::authorize_applied`], but returns `None` if this member lags behind the state in which
+    /// the token was issued. The caller must then [catch up](Self::catch_up) and try again.
     pub(crate) fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
         match self.try_authorize(act) {
             Err(Refusal::Token(Unidentified::Ahead)) => None,
@@ -102,8 +105,8 @@ impl Request {
 
     fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
         let reader = self.gate.handle.reader();
-        // Read the mark before the check. A change of users or roles during the check then leaves the mark outdated,
-        // and `Authorized::confirmed` checks again.
+        // `auth_mark` changes with every change of users or roles. Read it before the permission check: if users or
+        // roles change during the check, `Authorized::confirmed` then sees a different value and checks again.
         let mark = reader.auth_mark();
         if !reader.auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
             return Ok(Authorized::new(self, Principal::Unidentified, mark));

@@ -86,7 +86,8 @@ impl Authorized {
         &self.request.gate.authenticator
     }
 
-    /// Returns the limits that are in force, each with its hits at this member.
+    /// Returns the operator's limits that are in force. Each comes with the number of calls that it has delayed at this
+    /// member, or of writes that it has refused.
     pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
         self.gate().limit_statuses()
     }
@@ -116,8 +117,9 @@ impl Authorized {
         Ok(self.reader().authorize(caller.as_ref(), act)?)
     }
 
-    /// Returns the result of a read, or the read's error, unless the user has lost the permission for `act` since the
-    /// authorization. So a client never sees data that was written after its permission was revoked.
+    /// Checks after a read that the user still has the permission for `act`, and passes on the read's result if so.
+    /// Otherwise returns the permission error, so a client never sees data that was written after its permission was
+    /// revoked. The check is skipped if users and roles are unchanged since the authorization.
     pub(crate) fn confirmed<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
         if self.reader().auth_mark() != self.mark {
             self.check(act)?;
@@ -139,7 +141,8 @@ impl Authorized {
         let reading = tokio::task::spawn_blocking(move || (read(), permit));
         match reading.await {
             Ok((result, _permit)) => result,
-            // A panic would have ended the process. So the runtime is shutting down, and it will drop this task.
+            // The blocking task cannot have panicked, because a panic ends the process. So it was cancelled by the
+            // shutdown of the runtime, which will also drop this future.
             Err(_) => std::future::pending().await,
         }
     }

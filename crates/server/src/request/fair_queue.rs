@@ -1,9 +1,9 @@
 //! A semaphore that serves its waiters by weighted fair queueing across connections.
 //!
-//! Each request gets a virtual finish time. This is the request's amount plus the finish time of the connection's
-//! previous request, or plus the current virtual time if that is later. The request with the earliest finish time is
-//! served first. So a light request overtakes the heavy requests of other connections, and a connection that queues
-//! many requests delays only itself.
+//! A request asks for an amount of the capacity. Its virtual finish time is `max(now, previous) + amount`, where `now`
+//! is the queue's virtual time and `previous` is the finish time of the same connection's previous request. The request
+//! with the earliest finish time is served first. So a light request overtakes the heavy requests of other connections,
+//! and a connection that queues many requests delays only itself.
 
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
@@ -87,7 +87,8 @@ impl State {
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().amount <= self.free) {
             let waiter = first.remove();
             self.free -= waiter.amount;
-            // Sending fails if the waiter is being cancelled. Dropping its permit then returns the amount.
+            // Sending fails if the `acquire` future is being dropped. That future already owns a `Permit`, whose `drop`
+            // adds the amount back to `free`.
             let _ = waiter.served.send(());
         }
     }

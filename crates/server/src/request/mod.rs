@@ -1,7 +1,7 @@
 //! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`ClientProtocol`]).
 //!
 //! ```text
-//! door -> Origin -> Request -> identify, authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
+//! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
 //! ```
 //!
 //! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
@@ -63,11 +63,13 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum total work of the costly writes in flight. It leaves room for light writes beside the most expensive one.
+/// Maximum total work of the writes in flight whose cost depends on the stored data. It exceeds `WORK_MAX`, the limit
+/// for one write, so that light writes can proceed while a write of that size is in flight.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
-/// Maximum number of lease renewals in flight on all streams. Each stream may have one more that is not counted.
+/// Maximum number of lease renewals in flight on all keep-alive streams together. Each stream may have one renewal in
+/// flight that does not count toward this limit.
 const RENEWALS_MAX: usize = 8_192;
 
 /// A signal that becomes true when the server stops.
@@ -87,7 +89,7 @@ pub(crate) struct Settings {
     pub(crate) stopping: Stopping,
 }
 
-/// The parts that see how calls end.
+/// The components that record finished calls: metrics, tracing, client statistics and the audit log.
 pub(crate) struct Observers {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) tracer: Option<Arc<Tracer>>,
@@ -160,8 +162,8 @@ impl Gate {
         self.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// Returns the maximum nesting depth of a transaction: the outermost level, and one level for each allowed
-    /// operation.
+    /// Returns the maximum nesting depth of a transaction. Each nested transaction uses up at least one operation of
+    /// `--max-txn-ops`, so the depth is at most that limit plus the outermost level.
     pub(crate) fn txn_levels_max(&self) -> usize {
         self.limits().txn_operations_max.saturating_add(1)
     }
@@ -214,7 +216,8 @@ impl Request {
     pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
         let credentials = match origin.protocol {
             ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
-            // The client's certificate is ignored, as in etcd, whose gateway calls with a certificate of its own.
+            // The client's certificate does not identify a user here. This matches etcd, whose JSON gateway forwards
+            // requests to gRPC with its own certificate instead of the client's.
             ClientProtocol::Json | ClientProtocol::WebSocket | ClientProtocol::Peer => {
                 Credentials::read(metadata, None)
             }
@@ -260,8 +263,8 @@ impl Request {
         self.reads_only.store(true, Relaxed);
     }
 
-    /// Checks that this member can serve the method in its current state: without a leader, as a learner, or in
-    /// quarantine.
+    /// Checks that this member can serve the method in its current state. Fails if the client requires a leader and
+    /// none is known, or if the member is a learner or in quarantine and the method is not allowed there.
     pub(crate) fn check_member(&self, method: Method) -> Result<(), Status> {
         if self.require_leader && self.gate.handle.status().leader == 0 {
             return Err(NO_LEADER);

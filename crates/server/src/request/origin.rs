@@ -69,8 +69,9 @@ impl Origin {
         MessageReader::new(body, bytes_max, encoding).within(self.connection.clone())
     }
 
-    /// Checks a message's structure. Returns the memory of the decoded message and its copies, which can be a hundred times larger
-    /// than the encoded message, or `None` if it is so small that it needs no permit.
+    /// Checks an encoded message's structure, and estimates the bytes of memory that the decoded message and the
+    /// handler's copies will need. This can be a hundred times the encoded size. Returns `None` if the estimate is so
+    /// small that no memory permit is needed.
     pub(crate) fn decoded_bytes(
         method: Method,
         message: &[u8],
@@ -83,7 +84,8 @@ impl Origin {
 
     /// Waits until a message may be decoded, and returns the permit for its [`Self::decoded_bytes`].
     pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
-        // The turn comes first, because the memory is not needed until decoding starts.
+        // Decoding a large message must wait for the connection's turn on this thread. Reserve the memory after that
+        // wait, because it is not needed until decoding starts.
         if bytes as u64 >= LARGE_BYTES {
             turns::next(self.connection.number()).await;
             turns::made(bytes as u64);

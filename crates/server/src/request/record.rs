@@ -1,4 +1,5 @@
-//! Records the end of every call: updates the metrics and the rankings, ends the span, audits the call, and logs it if it was slow.
+//! Records the end of every call: updates the metrics and the statistics of the busiest keys and clients, ends the
+//! tracing span, writes the audit log, and logs the call if it was slow.
 //!
 //! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
 
@@ -182,7 +183,8 @@ impl Drop for Record {
 }
 
 impl Request {
-    /// Returns what an error means for the audit log. It also identifies a user whose call failed before that step.
+    /// Classifies an error for the audit log: the call was refused, or its outcome is unknown because it may still have
+    /// taken effect. If the call failed before its user was identified, this also identifies the user.
     #[cold]
     fn failure<'a>(&self, status: &'a Status) -> Audited<'a> {
         self.identify_late();
@@ -192,7 +194,8 @@ impl Request {
         if is_cut_off || was_proposed { Audited::Unknown(&status.message) } else { Audited::Refused(&status.message) }
     }
 
-    /// Counts a message of a client's stream. Each renewal counts as a call.
+    /// Counts a message of a client's stream in the metrics and in the connection's statistics. In the statistics, each
+    /// LeaseKeepAlive message counts as a call of its own.
     pub(crate) fn count_received(&self, method: Method, message: &[u8]) {
         self.measure_received(method, message);
         let calls = u64::from(method == Method::LeaseKeepAlive);

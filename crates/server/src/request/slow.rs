@@ -106,7 +106,8 @@ fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
-    // For an applied command, the remaining time is mostly the time that its result took to reach the caller.
+    // `rest` is the call's duration minus the three measured stages. It is mostly the time that the result took from
+    // the apply loop to the caller, and is `None` unless all three stages are known.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
     let lag = gate.handle.commit_index().saturating_sub(gate.handle.reader().applied_index());
 

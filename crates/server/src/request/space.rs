@@ -30,14 +30,15 @@ pub(super) struct Space {
     /// Bytes reserved by writes that may not be applied yet.
     pending: AtomicU64,
     /// The part of `pending` that belongs to writes that timed out or were cancelled. These writes may still be
-    /// applied, so their room is released only after a later command has passed through the log.
+    /// applied. So `wait_in_line` releases their room only after a later command has been applied, which proves that
+    /// they are applied or lost.
     abandoned: AtomicU64,
     /// The queue of writes that wait for room. The first write in the queue holds the lock.
     line: Mutex<()>,
 }
 
-/// The room that one write has reserved. Dropping it releases the room if the write is settled, and marks the room as
-/// abandoned otherwise.
+/// The room that one write has reserved. Dropping it releases the room if the write's outcome is known. Otherwise the
+/// room stays reserved, and is added to `Space::abandoned`.
 pub(super) struct Reserved<'a> {
     space: &'a Space,
     bytes: u64,
@@ -46,7 +47,7 @@ pub(super) struct Reserved<'a> {
 }
 
 impl Reserved<'_> {
-    /// Marks the write as settled, unless it may still be applied.
+    /// Lets `drop` release the room, unless the write may still be applied.
     pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
         self.is_settled = !may_be_applied;
     }
@@ -125,7 +126,8 @@ impl Space {
             if first_in_line.is_none() {
                 first_in_line = Some(self.line.lock().await);
             } else if abandoned > 0 {
-                // Once the probe is applied, each write that was abandoned before it is either applied or lost.
+                // `probe_log` replicates a no-op command. Once that is applied, each write that was abandoned earlier
+                // has been applied or never will be, so its room can be released.
                 member.probe_log().await?;
                 self.abandoned.fetch_sub(abandoned, SeqCst);
                 self.pending.fetch_sub(abandoned, SeqCst);
@@ -142,8 +144,8 @@ impl Space {
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
     fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
-        // Read `pending` before the store's size. A write is added to the size before it leaves `pending`, so in this
-        // order every write is counted at least once.
+        // Read `pending` before the store's size. An applied write is added to the size first, and subtracted from
+        // `pending` afterwards. In this order a concurrent write may be counted twice, but is never missed.
         let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
         match quota.admits(member.reader().live_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(Reserved { space: self, bytes, is_settled: false }),
@@ -155,8 +157,8 @@ impl Space {
     }
 }
 
-/// Returns whether the store may grow by `bytes`. Another member's shortage alarm forbids growth until that member
-/// clears the alarm.
+/// Returns whether the store may grow by `bytes`. A `SHORTAGE` alarm of another member forbids growth until it is
+/// cleared. This member's own alarm forbids growth only while its store is still close to the quota.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();

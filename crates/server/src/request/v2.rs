@@ -69,7 +69,7 @@ impl V2Request {
         &self.request
     }
 
-    /// Returns the time of the clock by which v2 keys expire, in nanoseconds since 1970.
+    /// Returns the current time on the clock that decides when v2 keys expire, in nanoseconds since 1970.
     pub(crate) fn now_ns(&self) -> i64 {
         now_ns(&self.request.gate.handle)
     }
@@ -84,10 +84,11 @@ impl V2Request {
         self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
     }
 
-    /// Authorizes a page that is public under the rules of v2 auth.
+    /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If only v3
+    /// auth is on, the user needs the v3 role root.
     pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
-        // Check v3 auth first. Checking v2 auth reads the v2 tree, and a page should not count as such a read while v3
-        // auth is off.
+        // Check v3 auth first. `accounts().enabled()` reads a key of the v2 tree, which counts as a get in the v2
+        // statistics. In this order, a request for a page leaves the statistics unchanged while v3 auth is off.
         if !self.has_v3_auth() || self.accounts().enabled() {
             return Some(self.as_caller(Principal::Anonymous));
         }
@@ -115,7 +116,8 @@ impl V2Request {
             return self.authorize_by_v3().await;
         }
 
-        // Boxing the password check keeps this future small in clusters that have no users.
+        // Box the password check, so that it does not enlarge this future for requests that return above because v2
+        // auth is off.
         match Box::pin(self.user()).await {
             Some(user) => {
                 let is_allowed = user_may_use(accounts, &user, key, self.writes, recursive);
@@ -209,8 +211,9 @@ fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, rec
     roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
 }
 
-/// Returns whether the guest role permits the access to `key`. As in etcd, a guest with access to a directory's own
-/// path also has recursive access to the keys below it.
+/// Returns whether the guest role, which applies to requests without a user, permits the access to `key`. As in etcd, a
+/// recursive request is checked like a plain one. So a guest that may access a directory's own path may also access the
+/// keys below it recursively.
 fn guest_may_use(accounts: Lookup<'_>, key: &[u8], writes: bool) -> bool {
     accounts.role(GUEST).is_ok_and(|role| role.allows(key, writes, false))
 }

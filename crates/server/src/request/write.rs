@@ -1,8 +1,9 @@
 //! Admission control for writes: a write is measured, queued and given room below the quota before it is proposed.
 //!
-//! If the cost of a write depends on the stored data, the member measures it first. The write then waits in a fair
-//! queue for a permit for that much work, and carries the amount into the log as its allowance. This bounds the work
-//! that waits for the apply loop, however many such writes clients send.
+//! If the cost of a write depends on the stored data, the member measures it first, and adds a margin. The result is
+//! the write's allowance: the most that it may cost when it is applied. The write waits in a fair queue for a permit
+//! for that much work, and carries the allowance into the log. This bounds the work that waits for the apply loop,
+//! however many such writes clients send.
 
 use super::Authorized;
 use super::fair_queue::Permit;
@@ -35,8 +36,8 @@ impl Authorized {
     /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
     /// again, in log order.
     ///
-    /// This method and [`Self::send`] are not `async fn`, because each would then keep a copy of the operation in the
-    /// future of every put.
+    /// This method and [`Self::send`] are not `async fn`. The future of an `async fn` keeps space for its arguments, so
+    /// each of the two would add the size of an `Operation` to the future of every put.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
         if cost::needs_allowance(&operation) {
             Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
@@ -45,8 +46,9 @@ impl Authorized {
         }
     }
 
-    /// Proposes a write with an allowance. If the write has outgrown the allowance when it is applied, it is measured
-    /// and proposed again, up to `ATTEMPTS_MAX` attempts in all.
+    /// Proposes a write with an allowance, which is an upper bound on its cost. The apply loop refuses the write if the
+    /// stored data has meanwhile grown so that the cost exceeds the allowance. The write is then measured and proposed
+    /// again, up to `ATTEMPTS_MAX` attempts in all.
     async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
         for attempt in 0..ATTEMPTS_MAX {
             let admitted = timeout(self.member().call_timeout(), self.await_turn(&operation, attempt)).await;
@@ -54,7 +56,8 @@ impl Authorized {
 
             let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
             let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
-            // Release the permit, unless the command timed out and may still be applied.
+            // Release the permit at once, unless the command timed out and may still be applied. In that case, dropping
+            // `work` releases the permit later.
             if !matches!(outcome, Err(CallError::TimedOut)) {
                 work.permit = None;
             }
@@ -67,7 +70,8 @@ impl Authorized {
 
     /// Measures a write and waits in the fair queue. Returns the write's allowance and the permit for that much work.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // Measure a small write on this thread. A write beyond `SHORT_WORK_MAX` is measured again on another thread.
+        // Measure on this thread first, but give up at `SHORT_WORK_MAX`, so that other connections do not wait long. A
+        // more expensive write is measured again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -82,8 +86,8 @@ impl Authorized {
         };
 
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // The light writes of a connection queue separately from its heavy ones, because the connection may be a proxy
-        // with many clients.
+        // Each connection has two ids in the fair queue: one for light writes and one for heavy writes. The connection
+        // may come from a proxy, where one client's heavy writes must not delay other clients' light writes.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
@@ -145,8 +149,9 @@ impl Authorized {
     }
 }
 
-/// Holds the work permit of a command that has no outcome yet. The command may still be applied after a timeout or a
-/// cancellation. So dropping this guard releases the permit only after a later command has passed through the log.
+/// Holds the fair queue's permit for a command that has no outcome yet. The command may still be applied after a
+/// timeout or a cancellation. So `drop` first replicates a no-op command, after which the earlier command is applied or
+/// lost, and only then releases the permit.
 struct WorkUnderWay<'a> {
     member: &'a MemberHandle,
     permit: Option<Permit>,
@@ -157,7 +162,8 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // If the probe fails, other writes fail too, so the permit is released in any case.
+            // Release the permit even if the probe fails. Other writes then fail too, so they cannot overload the apply
+            // loop.
             let _ = member.probe_log().await;
             drop(permit);
         });

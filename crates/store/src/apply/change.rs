@@ -21,7 +21,7 @@ pub(crate) struct Change<'a> {
     /// Collects the events for watchers; `None` if there are no watchers.
     events: Option<&'a mut Vec<EventRecord>>,
     scratch: &'a mut Vec<u8>,
-    /// The encoded author that each record keeps; it may be empty.
+    /// The encoded `Author` message, which says who made the change. It is stored in each record, and may be empty.
     author: &'a [u8],
     /// Number of keys written so far, which is also the next sub-revision.
     changes: u32,
@@ -100,7 +100,8 @@ impl<'a> Change<'a> {
             self.state.limits.note(key, previous.and_then(size), size(version));
         }
 
-        // The append may have opened a new segment, which readers need for the new location.
+        // The append may have started a new segment file. Publish the log's current view of its segments, so that
+        // readers can find the new record.
         let view = self.log.view();
         if !std::sync::Arc::ptr_eq(&view, &self.state.view) {
             self.state.view = view;

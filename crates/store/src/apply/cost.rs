@@ -5,8 +5,9 @@
 //! cost) into the command. Every member computes the cost again when it applies the command. If the data has grown so
 //! that the cost exceeds the allowance, all members refuse the command.
 //!
-//! Work is counted in bytes, with fixed amounts for each step. The keys that a deletion removes are not counted: a key
-//! can be removed only once, and deleting is the way out of a full store.
+//! Work is counted in bytes that are visited or read, plus a fixed amount for each operation and key. Deleting keys
+//! counts as no work. A key can be deleted only once, so a request cannot multiply that work, and large deletions must
+//! stay possible because they free a full store.
 
 use crate::apply::txn::ends_comparison;
 use crate::kv::range::KeyRange;
@@ -36,11 +37,11 @@ const KEEP_FACTOR: u64 = 3;
 /// The most operations and comparisons that a transaction may have without needing an allowance.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The extra work that the allowance of a write's first attempt permits. It covers keys that are added before the
-/// command is applied, such as the keys of other clients that wait for the same lock.
+/// The fixed margin of work in the allowance of a write's first attempt. It covers keys that are added between
+/// measuring and applying the write, such as the keys of other clients that queue for the same lock.
 const SPARE_WORK: u64 = 256 << 10;
-/// Sets how many bytes a retried write may store beyond its estimate: 4 KiB on the first retry, 16 KiB on the second,
-/// and so on. The first attempt gets no extra bytes.
+/// The base of the margin of stored bytes in an allowance. Retry `n` may store `SPARE_STORED * 4^n` bytes beyond its
+/// estimate: 4 KiB, 16 KiB, and so on. The first attempt gets no margin.
 const SPARE_STORED: u64 = 1 << 10;
 /// The most times that a write is proposed. The allowance's extra work and bytes grow fourfold with each retry.
 pub const ATTEMPTS_MAX: u32 = 6;
@@ -58,7 +59,9 @@ pub fn needs_allowance(operation: &Operation) -> bool {
     }
 }
 
-/// Returns whether a transaction is small, reads no stored values, and has only comparisons and ranges of single keys.
+/// Returns whether a transaction's cost follows from its size alone. Such a transaction has a limited number of
+/// operations, its comparisons and ranges each name a single key, and it neither compares values nor uses
+/// `ignore_value`.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     plain_operations(txn).is_some_and(|count| count <= PLAIN_OPERATIONS_MAX)
 }
@@ -103,7 +106,8 @@ pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden
 enum Source<'a> {
     /// The apply loop already holds the lock.
     Applying(&'a State),
-    /// A reader takes the lock for one turn at a time.
+    /// Another thread measures. It takes the read lock for about `TURN_WORK` of work at a time, so that it does not
+    /// hold up the apply loop.
     Shared(&'a Core),
 }
 
@@ -115,8 +119,9 @@ impl Source<'_> {
         }
     }
 
-    /// Returns whether visiting a key with these versions counts as work. Each member removes compacted keys from its
-    /// index at its own pace. The apply loop must not count those keys, or members would compute different costs.
+    /// Returns whether visiting a key with these versions counts as work. A key that was deleted at or before the
+    /// compact revision stays in the index until background compaction removes it, which each member does at its own
+    /// pace. The apply loop must not count such keys, or members would compute different costs.
     fn counts(self, state: &State, versions: &[Version]) -> bool {
         let survives = |newest: &Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
@@ -217,7 +222,8 @@ impl<'a> Meter<'a> {
     fn range(&mut self, range: &RangeRequest) -> Option<()> {
         let is_historic = range.revision > 0;
         let is_refused = |state: &State| range.revision < state.compact_revision || range.revision > state.revision;
-        // The index counts the keys of the newest revision without a walk.
+        // Two kinds of range visit no keys. A range at a compacted or future revision is refused, and the index answers
+        // a `count_only` range at the newest revision without a walk.
         let needs_no_walk = if is_historic { self.source.with(is_refused) } else { range.count_only };
         if needs_no_walk {
             return Some(());
@@ -228,7 +234,8 @@ impl<'a> Meter<'a> {
         let price =
             |key: &[u8], value_work: u64| factor * (key_work(key) + if plan.sorts_values() { value_work } else { 0 });
 
-        // After a deletion, a limited range may reach any of its keys.
+        // A range with a limit normally stops after the first keys. But an earlier deletion in this transaction may
+        // remove those keys, so that the range reaches later ones. In that case, count the whole range.
         let is_limited = plan.gather_max > 0 && !is_historic && !self.has_deleted;
         let keys_max = if is_limited { plan.gather_max.saturating_add(1) } else { usize::MAX };
         let mut visited = 0;

@@ -93,8 +93,9 @@ impl<'a> Applier<'a> {
             let is_cluster = command.caller.as_ref().is_some_and(|caller| caller.cluster);
             match self.operate(operation, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
                 Ok(body) => Ok(Reply { revision: self.state.revision, body }),
-                // Other members can probably read the record. If this member skipped the command, its state would
-                // diverge from theirs.
+                // The command needs a record that is broken on this member. Other members can probably read their copy
+                // and apply the command. Refusing it only here would make the states diverge, so report a disk error
+                // instead of a result.
                 Err(Failure::Outcome(Error::Corrupt)) => {
                     return Err(DiskError::corrupt("store", 0, "a transaction cannot read a record that it names"));
                 }
@@ -184,8 +185,8 @@ impl<'a> Applier<'a> {
                 Ok(ReplyBody::Done)
             }
             Some(Operation::DigestReport(report)) => Ok(self.record_digest(report)),
-            // Time marks and backup commands are not part of the digest, because members of earlier releases do not
-            // store them.
+            // Time marks and backup commands are not added to the state's digest. Members of earlier releases do not
+            // store them, and all members must compute the same digest.
             Some(Operation::TimeMark(mark)) => {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
@@ -272,12 +273,14 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Ends a lease and deletes its keys. The fields of `cause` are added to the command's author.
+    /// Ends a lease and deletes its keys. The records of the deletions store the command's author, extended by the
+    /// lease's id and the fields of `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
         self.note_lease(0x13, id);
 
-        // Two encoded messages in a row decode as one with the fields of both.
+        // Concatenating two encoded protobuf messages merges them: the result decodes as one `Author` with the fields
+        // of both.
         let author = [self.author, &Author { ended_lease: id, ..cause }.encode_to_vec()].concat();
         self.change(&author, |change| {
             for key in &keys {
@@ -291,8 +294,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Ends a lease that the leader found expired. The command is ignored if its term differs from the entry's term, or
-    /// if the lease was renewed after the leader's check.
+    /// Ends a lease that the leader found expired. The command is ignored if it entered the log in a different Raft
+    /// term than the one in which the leader checked the lease, or if the lease was renewed after that check.
     fn expire(&mut self, request: &LeaseExpire) -> Result<ReplyBody, Failure> {
         let is_current = request.term == self.term
             && self.state.leases.get(request.id).is_some_and(|lease| lease.renewals == request.renewals);
@@ -304,8 +307,8 @@ impl<'a> Applier<'a> {
         self.end_lease(request.id, Author { unix_s: request.unix_s, expired: true, ..Author::default() })
     }
 
-    /// Records a member's digest in the current round, and raises a CORRUPT alarm for each member that differs from the
-    /// majority.
+    /// Records the digest (a hash of the state) that a member reports for the current consistency check. Once the
+    /// reports allow a verdict, raises a CORRUPT alarm for each member whose digest differs from the majority's.
     fn record_digest(&mut self, report: &DigestReport) -> ReplyBody {
         let State { digest_round, members, .. } = &mut *self.state;
         let named = match digest_round.take(report, members) {
@@ -332,8 +335,8 @@ impl<'a> Applier<'a> {
         let requested = Alarm { member_id: request.member_id, kind: request.alarm };
         let none = AlarmType::None as i32;
         let alarms = match AlarmAction::try_from(request.action) {
-            // The member was removed while its alarm was in flight. Its lack of space must not block the remaining
-            // members.
+            // The cluster proposed an alarm for a member that has been removed since. Ignore it, so that a removed
+            // member's lack of space does not block writes on the remaining members.
             Ok(AlarmAction::Activate)
                 if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
             {
@@ -395,8 +398,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
-    /// Raises the cluster's feature level. The level is not part of the digest, so that the tools of release 0.2.0 can
-    /// verify a backup that contains no newer commands.
+    /// Raises the cluster's feature level. The level is not added to the digest, because release 0.2.0 does not add it
+    /// either. So the tools of that release can still verify a backup that contains no newer commands.
     fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
@@ -412,8 +415,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Sets the clock of the v2 tree. Below feature level 3 the tree has no clock, because the times in commands may
-    /// come from any member.
+    /// Sets the clock by which v2 keys expire to the time in a command. From feature level 3 on, the leader writes
+    /// these times. Below that level they may come from the clock of any member, so this does nothing.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -440,9 +443,9 @@ impl<'a> Applier<'a> {
         ReplyBody::V2(Box::new(answer))
     }
 
-    /// Removes the v2 nodes that have expired by the leader's clock. The command is ignored if its term differs from
-    /// the entry's term. Renewals need no check: a node whose TTL was extended earlier in the log already has its new
-    /// deadline.
+    /// Removes the v2 nodes that have expired by the leader's clock. The command is ignored if it entered the log in a
+    /// different Raft term than the one in which the leader read its clock. Unlike `expire`, this needs no check for
+    /// renewals: the command carries only a time, which is compared with each node's current deadline.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
             self.note_v2_time(request.time_ns);
@@ -495,7 +498,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // The leader has moved its clock already, so the deadlines must follow.
+        // The leader shifts its v2 clock when it proposes this command. If the command were refused, the deadlines of
+        // v2 keys would not shift with the clock, and the keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)

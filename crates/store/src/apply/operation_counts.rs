@@ -18,7 +18,7 @@ const ALL: [Kind; 23] = [
     ("LeaseGrant", |operation| matches!(operation, Operation::LeaseGrant(_))),
     ("LeaseRevoke", |operation| matches!(operation, Operation::LeaseRevoke(_) | Operation::LeaseExpire(_))),
     ("LeaseRenew", |operation| matches!(operation, Operation::LeaseRenew(_))),
-    // Only health checks list alarms through the log, so listing does not count as `Alarm`.
+    // A command that only lists the alarms serves as a no-op, for example in health checks. So it counts as `Other`.
     ("Alarm", |operation| matches!(operation, Operation::Alarm(alarm) if alarm.action() != AlarmAction::Get)),
     ("ClusterMemberAttrSet", |operation| matches!(operation, Operation::MemberPublish(_))),
     ("ClusterVersionSet", |operation| matches!(operation, Operation::ClusterVersionSet(_))),
@@ -75,7 +75,7 @@ impl OperationCounts {
         self.succeeded.iter().chain(&self.failed).sum()
     }
 
-    /// Returns the number, name, successes and failures of each kind that occurred.
+    /// Returns a tuple for each kind that occurred: its index, its name, and its numbers of successes and failures.
     pub fn occurring(&self) -> impl Iterator<Item = (usize, &'static str, u32, u32)> + '_ {
         (0..Self::KINDS)
             .map(|kind| (kind, ALL[kind].0, self.succeeded[kind], self.failed[kind]))

@@ -23,8 +23,8 @@ pub struct Outcome {
     pub v2_time_ns: Option<i64>,
     /// Whether alarms were raised or cleared.
     pub alarms_changed: bool,
-    /// The entry's index and this member's digest at that point, if the entry opened a round of digests. The member
-    /// must report them to the cluster.
+    /// The entry's index and the digest (a hash of this member's state) at that point, if the entry started a
+    /// consistency check. The member must report both to the cluster, which compares the members' digests.
     pub digest_asked: Option<(u64, u64)>,
     /// Ids of the members whose digest differs from the majority's. Id 0 means that there is no majority.
     pub differing: Vec<u64>,
@@ -78,14 +78,15 @@ pub enum LeaseChange {
         id: i64,
         /// The granted TTL, in seconds.
         ttl_s: i64,
-        /// The sequence number of the grant; see [`crate::meta::lease::Lease::renewals`].
+        /// The sequence number of the grant. One sequence numbers all grants and renewals of all leases; see
+        /// [`crate::meta::lease::Lease::renewals`].
         renewals: u64,
     },
     /// The lease was renewed, so its TTL starts again.
     Renewed {
         /// The lease's id.
         id: i64,
-        /// The sequence number of the renewal.
+        /// The sequence number of this renewal, among the grants and renewals of all leases.
         renewals: u64,
     },
     /// The lease was revoked or has expired.

@@ -55,7 +55,8 @@ pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<S
 /// Returns the chosen steps if none of them writes in the current state. Such a transaction can be served as a read,
 /// without a log entry. Returns `None` if the transaction must go through the log.
 pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
-    // An alarm can refuse a transaction because of a branch that is not chosen, so the apply loop must decide.
+    // While an alarm is active, leave the decision to the apply loop. For example, NOSPACE refuses a transaction with a
+    // put in either branch, even if that branch is not chosen.
     let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
     let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     (!writes).then_some(steps)
@@ -70,8 +71,9 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Put(put) => {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
-                // Validation refuses most transactions that delete and put the same key. As in etcd, it misses
-                // deletions with an open range end, so that case is caught here.
+                // A put that keeps the previous value or lease fails if an earlier step deletes its key. The server's
+                // validation refuses most transactions that delete and put the same key. But like etcd's, it misses a
+                // deletion whose range extends to the end of the key space, so that case is caught here.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -180,8 +182,9 @@ fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     })
 }
 
-/// Reads the values that the steps will need, if any of them is needed after the first write. A broken record is then
-/// found while the state is still unchanged, so the command can be retried after the repair.
+/// Checks that the stored values which the steps need are readable, by reading and discarding them. A transaction
+/// cannot be rolled back, so a broken record must be found before the first write. The command can then be retried
+/// after the repair. Does nothing if no step after the first write reads a value.
 pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], answer: bool) -> Result<(), Failure> {
     if !reads_late(steps, answer) {
         return Ok(());
@@ -221,9 +224,9 @@ pub(crate) fn execute(
     })
 }
 
-/// Builds the reply to the transaction whose step comes first in `steps`. Calls `each` for the reply to every
-/// operation, and recurses into nested transactions. Leaves the revision at 0, which nested transactions keep, as in
-/// etcd.
+/// Builds the reply to one transaction. `steps` must start with that transaction's `Step::Txn`. Calls `each` for the
+/// reply to every operation, and recurses into nested transactions. The reply's revision is 0: the caller sets it for
+/// the outermost transaction, and nested ones keep 0, as in etcd.
 pub(crate) fn answer_each<E>(
     steps: &mut slice::Iter<'_, Step<'_>>,
     each: &mut dyn FnMut(&Step<'_>) -> Result<OperationAnswer, E>,

@@ -18,8 +18,8 @@ use std::slice;
 /// One operation of a chosen branch.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// A transaction. Its `operations` direct children follow it in the list, and each nested transaction is followed
-    /// by its own children.
+    /// The start of a transaction. `operations` is the number of operations in its chosen branch. Their steps follow in
+    /// the list, and the step of a nested transaction is directly followed by the steps of its own branch.
     Txn {
         /// Whether all its comparisons held.
         succeeded: bool,
@@ -141,8 +141,8 @@ impl<'a> Choosing<'a> {
     }
 }
 
-/// Returns whether a comparison fails at this version, and so visits no further keys. The comparison must not be one of
-/// values.
+/// Returns whether a comparison fails for this version of a key. A comparison over a range stops at the first such key.
+/// This function reads no value, so the comparison's target must not be `Value`.
 pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
 }
