@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	. "quorate/tests/harness"
 )
@@ -99,7 +100,7 @@ func inSequence(t *testing.T, text string) {
 func TestTheAuditLogCoversEveryDoorAndHoldsNoSecret(t *testing.T) {
 	folder := t.TempDir()
 	path, rules := filepath.Join(folder, "audit.log"), filepath.Join(folder, "rules")
-	Must(t, os.WriteFile(rules, []byte("record kind=read prefix=app/secret/\nskip kind=write prefix=app/noise/\n"), 0o600))
+	Must(t, os.WriteFile(rules, []byte("record kind=read prefix=app/secret/\nskip kind=write prefix=app/noise/\nrecord prefix=/secrets/\n"), 0o600))
 	d := single(t, "--quorate-audit-log="+path, "--quorate-audit-rules="+rules)
 	send := func(method, path, body string) {
 		request, err := http.NewRequest(method, d.server.ClientURL+path, strings.NewReader(body))
@@ -112,6 +113,11 @@ func TestTheAuditLogCoversEveryDoorAndHoldsNoSecret(t *testing.T) {
 	send("POST", "/v3/lock/lock", `{"name":"bG9jaw=="}`)
 	send("PUT", "/v2/keys/two?value=hidden", "")
 	send("PUT", "/v2/auth/users/carl", `{"user":"carl","password":"hidden"}`)
+
+	send("DELETE", "/v2/keys/two/", "")
+	send("GET", "/v2/keys/secrets", "")
+	d.run("del json")
+	d.run("del json")
 
 	d.addUsers("anna")
 	anna := connect(t, d.server, "anna", "127.0.0.2")
@@ -133,12 +139,14 @@ func TestTheAuditLogCoversEveryDoorAndHoldsNoSecret(t *testing.T) {
 		`"method":"Lock","kind":"write","lease":"\w+","keys":\[\{"op":"lock","key":"lock/"`,
 		`"api":"v2","method":"PUT","kind":"write","keys":\[\{"op":"put","key":"/two"\}\],"outcome":"ok","revision":\d+`,
 		`"api":"v2","method":"PUT","kind":"admin","path":"/v2/auth/users/carl"`,
+		`"op":"delete","key":"/two"\}`, `"op":"get","key":"/secrets"`,
+		`"key":"json","deleted":1\}.*\n.*"key":"json","deleted":0\}`,
 		`"method":"UserAdd","kind":"admin","account":"anna","outcome":"ok"`,
 		`"address":"127.0.0.2:\d+","user":"anna","api":"grpc","method":"Txn".*"key":"app/taken\\\\n".*"succeeded":false`,
 		`"user":"anna".*"op":"watch","key":"app/secret/"`,
 		`"user":"anna".*"key":"other".*"outcome":"refused","error":"etcdserver: permission denied"`,
 		`"kind":"login","account":"ben","outcome":"refused"`,
-		`"event":"stop"\}\n.*"event":"start"`,
+		`"event":"stop"\}\n.*"event":"start"\}`,
 		`"user":"root".*"action":"set user:anna requests=7"`)
 	inSequence(t, text)
 	for _, absent := range []string{"hidden", "aGlkZGVu", "pw-", "not-taken", "unrecorded", `"op":"put","key":"app/noise/a"`} {
@@ -166,8 +174,9 @@ func writeLong(client *clientv3.Client, lines int) error {
 }
 
 func TestTheAuditLogRotatesAndFollowsItsPath(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "audit.log")
-	d := single(t, "--quorate-audit-log="+path, "--quorate-audit-max-megabytes=1")
+	path, link := filepath.Join(t.TempDir(), "audit.log"), filepath.Join(t.TempDir(), "link.log")
+	Must(t, os.Symlink(path, link))
+	d := single(t, "--quorate-audit-log="+link, "--quorate-audit-max-megabytes=1")
 	Must(t, writeLong(connect(t, d.server, "", "127.0.0.2"), 40))
 	d.run("put last v")
 	inSequence(t, audited(t, path, `"key":"last"`))
@@ -200,6 +209,9 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 			_, err = client.KeepAliveOnce(within(t, ReadyLimit), lease.ID)
 			Must(t, err)
 			d.run("get first")
+			if _, err := v3lockpb.NewLockClient(client.ActiveConnection()).Unlock(t.Context(), &v3lockpb.UnlockRequest{Key: []byte("first")}); (err != nil) != (mode == "refuse") {
+				t.Errorf("the deletion of a key that is no lock ended with %v", err)
+			}
 
 			Must(t, os.Rename(folder+".away", folder))
 			d.server.AwaitLog("the audit log is written again")
@@ -207,4 +219,39 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 			inSequence(t, audited(t, folder+"/audit.log", `"event":"dropped","lines":\d+`, `"key":"last"`))
 		})
 	}
+}
+
+func TestLinesThatAStopLosesAreCounted(t *testing.T) {
+	folder := filepath.Join(t.TempDir(), "logs")
+	Must(t, os.Mkdir(folder, 0o700))
+	d := single(t, "--quorate-audit-log="+folder+"/audit.log")
+	d.run("put kept v")
+	audited(t, folder+"/audit.log", `"key":"kept"`)
+
+	Must(t, os.Rename(folder, folder+".away"))
+	d.run("put lost v")
+	d.server.Signal(syscall.SIGTERM)
+	if !d.server.Logs(`"lines":2`) {
+		t.Error("the member's log does not count the put and the stop")
+	}
+	d.server.AwaitExit(ReadyLimit)
+	Must(t, os.Rename(folder+".away", folder))
+	d.server.Start("", "new")
+	audited(t, folder+"/audit.log", `"key":"kept".*\n.*"event":"start","after_gap":true`)
+}
+
+func TestRefusalsDoNotPushOtherLinesOut(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit.log")
+	d := single(t, "--quorate-audit-log="+path, "--quorate-audit-max-megabytes=1", "--quorate-audit-max-files=2")
+	d.addUsers("anna")
+	d.run("put app/evidence v")
+
+	stranger := connect(t, d.server, "", "127.0.0.2")
+	for range 1_000 {
+		if writeLong(stranger, 1) == nil {
+			t.Fatal("a stranger has written")
+		}
+	}
+	d.as("anna").ends(1, "get other", "permission denied")
+	inSequence(t, audited(t, path, `"key":"app/evidence"`, `"event":"dropped"`, `"user":"anna".*"key":"other"`))
 }

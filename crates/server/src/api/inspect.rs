@@ -1,19 +1,27 @@
 //! The handlers of History, Browse and Usage, which read the key index in ways that a range cannot.
 
+use crate::api::repair_wait::RepairWait;
 use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::{BrowseRequest, BrowseResponse, HistoryRequest, UsageRequest, UsageResponse};
 use quorate_store::auth::Act;
+use quorate_store::error::Error;
 
 /// The longest text that a search looks for.
 const SEARCH_BYTES_MAX: usize = 1_024;
 
 pub(super) async fn history(call: &Authorized, request: HistoryRequest) -> Result<Bytes, Status> {
-    let (reader, key) = (call.reader().clone(), request.key.clone());
-    let read = call.read_on_blocking_thread(false, move || reader.history(&request)).await;
-    let mut response = call.confirmed(Act::Inspect { key: &key, range_end: b"" }, read)?;
+    let mut repair = RepairWait::default();
+    let read = loop {
+        let (reader, request) = (call.reader().clone(), request.clone());
+        match call.read_on_blocking_thread(false, move || reader.history(&request)).await {
+            Err(Error::Corrupt) if repair.should_retry(call.reader().awaits_repair()) => repair.wait().await,
+            read => break read,
+        }
+    };
+    let mut response = call.confirmed(Act::Inspect { key: &request.key, range_end: b"" }, read)?;
 
     // The right to read a key does not include the addresses of other clients.
     if call.check(Act::AuthChange).is_err() {

@@ -125,7 +125,7 @@ pub(super) async fn delete_range(call: &Authorized, request: DeleteRangeRequest)
     let applied = call.propose(Operation::DeleteRange(request)).await?;
     match applied.body {
         ReplyBody::DeleteRange(answered) => {
-            call.request().note_keys_touched(answered.deleted.unsigned_abs());
+            call.request().note_deleted(answered.deleted);
             answer_fields(&call.header(applied.revision), answered.into_fields(), call.connection()).await
         }
         body => Err(unexpected(&body)),

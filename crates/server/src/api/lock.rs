@@ -37,7 +37,10 @@ pub(super) async fn unlock(call: &Authorized, request: UnlockRequest) -> Result<
     let request = DeleteRangeRequest { key: request.key, ..Default::default() };
     let applied = call.propose(Operation::DeleteRange(request)).await?;
     match applied.body {
-        ReplyBody::DeleteRange(_) => Ok(header_only(&call.header(applied.revision))),
+        ReplyBody::DeleteRange(answer) => {
+            call.request().note_deleted(answer.deleted);
+            Ok(header_only(&call.header(applied.revision)))
+        }
         body => Err(unexpected(&body)),
     }
 }

@@ -10,12 +10,14 @@ use crate::request::Authorized;
 use bytes::Bytes;
 use prost::Message;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_net::shares::NO_CONNECTION;
 use quorate_net::turns;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
 use quorate_proto::mvccpb::{Event, KeyValue};
+use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
 use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
@@ -162,11 +164,13 @@ impl Drop for CallPlace<'_> {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else {
             return;
         };
-        let (member, request) = (self.call.member().clone(), self.place.leave());
+        let member = self.call.member().clone();
+        let (operation, author) = (Some(Operation::Txn(self.place.leave())), self.call.request().author());
+        let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
         // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
         // client may have lost its right to the key while it waited.
         runtime.spawn(async move {
-            let _ = member.propose(Some(cluster_caller()), Operation::Txn(request)).await;
+            let _ = member.propose_noted(NO_CONNECTION, None, command).await;
         });
     }
 }

@@ -10,6 +10,8 @@ use std::net::IpAddr;
 const TEXT_BYTES_MAX: usize = 1_024;
 /// A line takes no further keys when it has reached this length.
 const LINE_BYTES_MAX: usize = 64 << 10;
+/// The same for a call that was refused.
+const REFUSAL_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -47,11 +49,13 @@ pub(crate) struct KeyUse {
     pub(crate) range_end: Bytes,
     /// The lease that a put attaches the key to, or 0.
     pub(crate) lease: i64,
+    /// The number of keys that a deletion removed, if that is known.
+    pub(crate) deleted: Option<i64>,
 }
 
 impl KeyUse {
     pub(crate) fn new(operation: &'static str, key: Bytes, range_end: Bytes) -> Self {
-        Self { operation, key, range_end, lease: 0 }
+        Self { operation, key, range_end, lease: 0, deleted: None }
     }
 
     pub(super) fn range(&self) -> KeyRange {
@@ -74,6 +78,8 @@ pub(crate) struct Event<'a> {
     pub(crate) address: &'a str,
     pub(crate) ip: Option<IpAddr>,
     pub(crate) user: Option<&'a str>,
+    /// Whether the call has sent a command to the cluster.
+    pub(crate) has_proposed: bool,
     pub(crate) keys: Vec<KeyUse>,
     /// What the call names besides keys, such as a lease or a role.
     pub(crate) subjects: Vec<(&'static str, String)>,
@@ -95,6 +101,7 @@ impl<'a> Event<'a> {
             address: "",
             ip: None,
             user: None,
+            has_proposed: false,
             keys,
             subjects,
             succeeded: None,
@@ -104,6 +111,15 @@ impl<'a> Event<'a> {
 
     pub(super) fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Refused(_))
+    }
+
+    /// Returns whether the call was refused, or ended before it had a user or had proposed anything. Anybody can cause such calls.
+    pub(super) fn is_futile(&self) -> bool {
+        match self.outcome {
+            Outcome::Done => false,
+            Outcome::Refused(_) => true,
+            Outcome::Unknown(_) => self.user.is_none() && !self.has_proposed,
+        }
     }
 
     /// Returns the fields of the line that follow its sequence number, time and member. Each begins with a comma.
@@ -136,9 +152,10 @@ impl<'a> Event<'a> {
     }
 
     fn put_keys(&self, line: &mut Vec<u8>) {
+        let bytes_max = if self.is_futile() { REFUSAL_BYTES_MAX } else { LINE_BYTES_MAX };
         let mut written = 0;
         for key in &self.keys {
-            if line.len() >= LINE_BYTES_MAX {
+            if line.len() >= bytes_max {
                 break;
             }
             line.extend_from_slice(if written == 0 { b",\"keys\":[{\"op\":\"" } else { b",{\"op\":\"" });
@@ -151,6 +168,9 @@ impl<'a> Event<'a> {
             }
             if key.lease != 0 {
                 put_text(line, "lease", lease_text(key.lease).as_bytes());
+            }
+            if let Some(deleted) = key.deleted {
+                let _ = write!(line, ",\"deleted\":{deleted}");
             }
             line.push(b'}');
             written += 1;

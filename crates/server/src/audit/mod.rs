@@ -3,12 +3,14 @@
 //! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. So no call ever waits for that disk. Each
 //! line takes a sequence number even if it is dropped, and a later line counts the dropped ones, so a reader sees every gap.
 
+mod allowance;
 mod event;
 mod rules;
 
 pub(crate) use event::{Event, KeyUse, Kind, Outcome};
 pub(crate) use rules::Rules;
 
+use allowance::Allowance;
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
 use quorate_go_compat::Moment;
@@ -54,6 +56,10 @@ pub(crate) struct AuditLog {
     changed: Condvar,
     /// Whether the last write failed, or too many bytes wait.
     is_failing: AtomicBool,
+    /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
+    /// a bound of their own, so they cannot hide the refusals of users.
+    failures_of_users: Mutex<Allowance>,
+    failures_of_others: Mutex<Allowance>,
 }
 
 struct Buffer {
@@ -62,7 +68,18 @@ struct Buffer {
     sequence: u64,
     /// The number of lines that were dropped since the last one that was kept.
     dropped: u64,
+    /// The sequence number of the newest line that the file has taken.
+    written: u64,
     is_writing: bool,
+}
+
+/// How the file ended when this process found it.
+struct Tail {
+    sequence: u64,
+    /// Whether it has lines, and the last one is not the event `stop`.
+    is_incomplete: bool,
+    /// Whether it ends within a line, as it can after a loss of power.
+    is_torn: bool,
 }
 
 impl AuditLog {
@@ -73,9 +90,11 @@ impl AuditLog {
         metrics: Arc<Metrics>,
     ) -> anyhow::Result<Arc<Self>> {
         let path = &settings.path;
-        let opened = resume(path).and_then(|buffer| Ok((buffer, RotatingFile::open(path.clone(), settings.rotation)?)));
-        let (buffer, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
+        let opened = Tail::read(path).and_then(|tail| Ok((tail, RotatingFile::open(path.clone(), settings.rotation)?)));
+        let (tail, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
 
+        let lines = if tail.is_torn { b"\n".to_vec() } else { Vec::new() };
+        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, written: tail.sequence, is_writing: false };
         let mut member = Vec::new();
         event::put_text(&mut member, "member", member_name.as_bytes());
         let log = Arc::new(Self {
@@ -85,8 +104,11 @@ impl AuditLog {
             buffer: Mutex::new(buffer),
             changed: Condvar::new(),
             is_failing: AtomicBool::new(false),
+            failures_of_users: Mutex::new(Allowance::new(Instant::now())),
+            failures_of_others: Mutex::new(Allowance::new(Instant::now())),
         });
-        log.append(b",\"event\":\"start\"");
+        let gap = if tail.is_incomplete { ",\"after_gap\":true" } else { "" };
+        log.append(format!(",\"event\":\"start\"{gap}").as_bytes());
 
         let writer = log.clone();
         quorate_net::thread::spawn("audit", move || writer.write_forever(file))
@@ -109,18 +131,29 @@ impl AuditLog {
             return;
         }
 
-        // Refusals can come without end, and must leave the buffer to the calls that change something.
-        if event.is_refused() && self.refuses_writes() {
+        if !event.is_futile() {
+            return self.append(&event.fields());
+        }
+
+        // Refusals can come without end. They must leave the buffer and the files to the calls that change something.
+        let allowance = if event.user.is_some() { &self.failures_of_users } else { &self.failures_of_others };
+        if self.refuses_writes() || allowance.lock().is_spent(Instant::now()) {
             return self.drop_line(&mut self.buffer.lock());
         }
-        self.append(&event.fields());
+        let fields = event.fields();
+        allowance.lock().spend(fields.len());
+        self.append(&fields);
     }
 
     /// Adds the last line, and waits until the file has all lines or the deadline has passed.
     pub(crate) fn stop(&self, deadline: Instant) {
         self.append(b",\"event\":\"stop\"");
         let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
-        self.changed.wait_while_until(&mut self.buffer.lock(), is_busy, deadline);
+        let mut buffer = self.buffer.lock();
+        if self.changed.wait_while_until(&mut buffer, is_busy, deadline).timed_out() {
+            let (path, lines) = (self.settings.path.display().to_string(), buffer.sequence - buffer.written);
+            tracing::error!(path, lines, "the last lines of the audit log could not be written, and are lost");
+        }
     }
 
     fn append(&self, fields: &[u8]) {
@@ -179,10 +212,10 @@ impl AuditLog {
         loop {
             self.changed.wait_while(&mut self.buffer.lock(), |buffer| buffer.lines.is_empty());
             std::thread::sleep(GATHER_TIME);
-            let lines = {
+            let (lines, newest) = {
                 let mut buffer = self.buffer.lock();
                 buffer.is_writing = true;
-                std::mem::take(&mut buffer.lines)
+                (std::mem::take(&mut buffer.lines), buffer.sequence - buffer.dropped)
             };
 
             while let Err(error) = file.write_whole(&lines, SystemTime::now()) {
@@ -191,8 +224,10 @@ impl AuditLog {
             }
 
             let mut buffer = self.buffer.lock();
-            buffer.is_writing = false;
-            self.count_dropped(&mut buffer);
+            (buffer.is_writing, buffer.written) = (false, newest);
+            if self.is_failing.load(Relaxed) {
+                self.count_dropped(&mut buffer);
+            }
             if buffer.lines.len() <= BEHIND_BYTES {
                 self.set_failing(None);
             }
@@ -201,17 +236,19 @@ impl AuditLog {
     }
 }
 
-/// Creates the file if it is missing, and returns a buffer that continues its sequence numbers.
-fn resume(path: &Path) -> io::Result<Buffer> {
-    let file = OpenOptions::new().read(true).append(true).create(true).mode(FILE_MODE).open(path)?;
-    let length = file.metadata()?.len();
-    let mut tail = vec![0; length.min(TAIL_BYTES) as usize];
-    file.read_exact_at(&mut tail, length - length.min(TAIL_BYTES))?;
+impl Tail {
+    /// Reads the end of the file, which it creates if it is missing.
+    fn read(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).append(true).create(true).mode(FILE_MODE).open(path)?;
+        let length = file.metadata()?.len();
+        let mut tail = vec![0; length.min(TAIL_BYTES) as usize];
+        file.read_exact_at(&mut tail, length - length.min(TAIL_BYTES))?;
 
-    let number = |line: &[u8]| serde_json::from_slice::<serde_json::Value>(line).ok()?["seq"].as_u64();
-    let sequence = tail.rsplit(|&byte| byte == b'\n').find_map(number).unwrap_or(0);
-
-    // A loss of power can leave half a line, which the next line must not continue.
-    let lines = if tail.last().is_some_and(|&last| last != b'\n') { b"\n".to_vec() } else { Vec::new() };
-    Ok(Buffer { lines, sequence, dropped: 0, is_writing: false })
+        let number = |line: &[u8]| serde_json::from_slice::<serde_json::Value>(line).ok()?["seq"].as_u64();
+        Ok(Self {
+            sequence: tail.rsplit(|&byte| byte == b'\n').find_map(number).unwrap_or(0),
+            is_incomplete: !tail.is_empty() && !tail.ends_with(b",\"event\":\"stop\"}\n"),
+            is_torn: tail.last().is_some_and(|&last| last != b'\n'),
+        })
+    }
 }

@@ -41,8 +41,16 @@ pub(super) struct Notes {
     pub(super) revision: AtomicI64,
     /// The lease that the call has granted, or 0.
     pub(super) granted: AtomicI64,
-    /// Whether the comparisons held, for a transaction and then for each nested one that ran. Only the audit log needs this.
-    pub(super) branches: Mutex<Vec<bool>>,
+    pub(super) effects: Mutex<Effects>,
+}
+
+/// What the operations of a call did. It is noted only for the audit log.
+#[derive(Default)]
+pub(super) struct Effects {
+    /// Whether the comparisons held, for a transaction and then for each nested one that ran.
+    pub(super) branches: Vec<bool>,
+    /// The number of keys that each deletion removed, in the order in which the deletions ran.
+    pub(super) deleted: Vec<i64>,
 }
 
 /// A call that has ended.
@@ -100,16 +108,24 @@ impl Request {
     /// Notes the work of a transaction and the branches that it took.
     pub(crate) fn note_txn(&self, answer: &TxnAnswer) {
         if self.gate.audit.is_some() {
-            self.notes.branches.lock().push(answer.succeeded);
+            self.notes.effects.lock().branches.push(answer.succeeded);
         }
         for operation in &answer.operations {
             match operation {
                 OperationAnswer::Range(reply) => self.note_range(reply),
                 OperationAnswer::Put(_) => self.note_keys_touched(1),
-                OperationAnswer::DeleteRange(answer) => self.note_keys_touched(answer.deleted.unsigned_abs()),
+                OperationAnswer::DeleteRange(answer) => self.note_deleted(answer.deleted),
                 OperationAnswer::Txn(nested) => self.note_txn(nested),
                 OperationAnswer::Nothing => {}
             }
+        }
+    }
+
+    /// Notes the number of keys that a deletion has removed.
+    pub(crate) fn note_deleted(&self, keys: i64) {
+        self.note_keys_touched(keys.unsigned_abs());
+        if self.gate.audit.is_some() {
+            self.notes.effects.lock().deleted.push(keys);
         }
     }
 
@@ -124,7 +140,7 @@ impl Request {
     }
 
     /// Returns the encoded author for this request's writes.
-    pub(super) fn author(&self) -> Bytes {
+    pub(crate) fn author(&self) -> Bytes {
         let socket = self.client().and_then(|client| client.socket);
         let (mut author, user) = (Vec::with_capacity(32), self.user().map_or("", |user| short_name(user)));
         Author {
@@ -254,6 +270,7 @@ impl Request {
             address: client.map_or("", Client::address),
             ip: client.and_then(Client::ip),
             user: self.user().map(|user| &**user),
+            has_proposed: self.command.load(Relaxed) != 0,
             revision: self.notes.revision.load(Relaxed),
             ..event
         });

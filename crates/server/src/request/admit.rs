@@ -48,6 +48,8 @@ impl Authorized {
             Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
             Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => Demand::Write,
             Act::Contend { .. } | Act::Proclaim { .. } => Demand::Write,
+            // These calls delete any key that they name. A key without a lease is no lock and no leadership.
+            Act::Unlock(key) | Act::Resign(key) if !self.reader().has_lease(key) => Demand::Write,
             Act::LeaseRenew(_) | Act::LeaseRevoke(_) | Act::Unlock(_) | Act::Resign(_) => Demand::Upkeep,
             Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
             Act::Call(_) | Act::Members | Act::Unknown => return None,

@@ -3,7 +3,7 @@
 //! Each method names the fields that are recorded. So a value or a password cannot reach the log through a field that nobody has listed.
 
 use super::Request;
-use super::account::Ended;
+use super::account::{Effects, Ended};
 use crate::audit::{Event, KeyUse, Kind, Outcome};
 use bytes::Bytes;
 use quorate_go_compat::{escape, lease_text};
@@ -29,7 +29,7 @@ impl Request {
         }
         let Some(log) = self.audit_log(kind, outcome) else { return };
 
-        let branches = std::mem::take(&mut *self.notes.branches.lock());
+        let Effects { branches, deleted } = std::mem::take(&mut *self.notes.effects.lock());
         let mut event = Event::new(kind, self.origin.protocol.name(), method.name(), outcome);
         event.succeeded = branches.first().copied();
         event
@@ -37,6 +37,9 @@ impl Request {
             .extend(Some(self.notes.granted.load(Relaxed)).filter(|&id| id != 0).map(|id| ("lease", lease_text(id))));
         if let Some(message) = message {
             describe(&mut event, method, message, self.gate.txn_levels_max(), &branches);
+        }
+        for (deletion, keys) in event.keys.iter_mut().filter(|key| key.operation == "delete").zip(deleted) {
+            deletion.deleted = Some(keys);
         }
         self.audit(log, event);
     }

@@ -83,7 +83,7 @@ impl Drop for V2Record {
         let outcome = match facts.status {
             None => Outcome::Unknown(cause),
             Some(status) if status.is_server_error() && request.command.load(Relaxed) != 0 => Outcome::Unknown(cause),
-            Some(status) if status.as_u16() >= 400 && !is_miss => Outcome::Refused(cause),
+            Some(status) if !status.is_success() && !is_miss => Outcome::Refused(cause),
             Some(_) => Outcome::Done,
         };
 
@@ -103,7 +103,7 @@ impl Drop for V2Record {
             let mut event = Event { succeeded: is_miss.then_some(false), ..Event::new(kind, "v2", method, outcome) };
             event.subjects.extend(facts.failed_login.clone().map(|login| ("account", login)));
             match key {
-                Some(key) => event.keys = keys_of(method, key, facts.is_recursive),
+                Some(key) => event.keys = keys_of(method, &key, facts.is_recursive),
                 None => event.subjects.push(("path", String::from_utf8_lossy(&facts.path).into_owned())),
             }
             request.audit(log, event);
@@ -111,15 +111,17 @@ impl Drop for V2Record {
     }
 }
 
-/// Returns a key of the v2 tree, and for a recursive request the range of the keys below it.
-fn keys_of(method: &str, key: Bytes, is_recursive: bool) -> Vec<KeyUse> {
+/// Returns a key of the v2 tree, and the range of the keys below it if the request can reach those. Any read of a folder lists its keys.
+fn keys_of(method: &str, path: &Bytes, is_recursive: bool) -> Vec<KeyUse> {
     let operation = match method {
         "GET" => "get",
         "DELETE" => "delete",
         _ => "put",
     };
 
-    let folder = [key.strip_suffix(b"/").unwrap_or(&key), b"/"].concat();
-    let below = is_recursive.then(|| KeyUse::new(operation, folder.clone().into(), prefix_end(&folder).into()));
+    let key = path.slice_ref(path.strip_suffix(b"/").unwrap_or(path));
+    let folder = [&key[..], b"/"].concat();
+    let reaches_below = is_recursive || method == "GET";
+    let below = reaches_below.then(|| KeyUse::new(operation, folder.clone().into(), prefix_end(&folder).into()));
     [KeyUse::new(operation, key, Bytes::new())].into_iter().chain(below).collect()
 }

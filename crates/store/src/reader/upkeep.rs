@@ -32,6 +32,11 @@ impl StoreReader {
         }
     }
 
+    /// Returns whether a key exists and is attached to a lease.
+    pub fn has_lease(&self, key: &[u8]) -> bool {
+        self.core.state.read().index.get(key).last().is_some_and(|newest| newest.lease != 0)
+    }
+
     fn is_upkeep_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         let wanted = put_bytes(request);
         let newest = self.core.state.read().index.get(&request.key).last().copied();

@@ -50,9 +50,10 @@ pub struct RotatingFile {
 }
 
 impl RotatingFile {
-    /// Opens the file to append to it.
+    /// Opens the file to append to it. If the path is a link, its target is the file that is set aside later.
     pub fn open(path: PathBuf, rotation: LogRotation) -> io::Result<Self> {
         let file = open(&path)?;
+        let path = if path.is_symlink() { fs::canonicalize(&path).unwrap_or(path) } else { path };
         let bytes = file.metadata()?.len();
         let opened = Self { path, rotation, file, bytes, is_tidying: Arc::default() };
         opened.tidy_aside();

@@ -136,6 +136,12 @@ async fn read(
 
 fn print(printer: Printer, key: &Bytes, history: &HistoryResponse) -> Result<(), Failure> {
     if printer.format == Format::Simple {
+        if history.versions.is_empty() && history.compact_revision > 0 {
+            let revision = history.compact_revision;
+            eprintln!(
+                "No change since the compaction at revision {revision}. For earlier ones, see the audit log or --backup."
+            );
+        }
         return write_out(history.versions.iter().map(line).collect::<String>().as_bytes());
     }
 
