@@ -179,9 +179,9 @@ impl StoreReader {
         hash::hash_kv(&self.core, revision)
     }
 
-    /// Returns whether a lease exists and has keys.
-    pub fn lease_has_keys(&self, id: i64) -> bool {
-        self.core.state.read().leases.get(id).is_some_and(|lease| !lease.keys.is_empty())
+    /// Returns the number of a lease's keys, or 0 if there is no such lease.
+    pub fn lease_key_count(&self, id: i64) -> usize {
+        self.core.state.read().leases.get(id).map_or(0, |lease| lease.keys.len())
     }
 
     /// Returns a lease's granted TTL in seconds, or `None` if the lease does not exist.

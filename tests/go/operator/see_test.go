@@ -35,7 +35,7 @@ func TestTheHeaviestAreNamedAcrossMembersAfterTheyHaveGone(t *testing.T) {
 
 	d.run("top --by=users --once", `USER\n +\d+% +202 .* batch$`)
 	d.run("top --by=addresses --last=day --once", `ADDRESS\n.* 127.0.0.2$`)
-	d.run("top --by=clients --last=hour --once", `LIBRARY\n.* 101 .* 127.0.0.2:\d+ +batch +grpc-go`)
+	d.run("top --by=clients --last=hour --once", `LIBRARY\n.* 127.0.0.2:(\d+|\*) +batch +grpc-go`)
 	d.run("top --by=prefixes --once", ` 200 .* app/jobs/$`)
 	d.run("top --by=keys --sort=bytes --rows=1 --once", `KEY\n.* 1.1 MB .* app/web/large\n\z`)
 	d.await("clients", `m1 +127.0.0.3:\d+ +web .* 1 +1 +0 B .* grpc-go`, `m2 +127.0.0.2:\d+ +batch +101 `)
@@ -100,5 +100,56 @@ func TestAProxyWithANamespaceShowsNothingOutsideIt(t *testing.T) {
 	proxy.run("history k", `\Arevision 3: "inside"\n\z`)
 	for _, line := range []string{"du", "top --by=keys --once", "limit set prefix:k --keys=0"} {
 		proxy.ends(1, line, "namespace")
+	}
+}
+
+func TestAFloodIsNamedAlthoughItConnectsForEachCall(t *testing.T) {
+	d := single(t)
+	modest := connect(t, d.server, "", "127.0.0.2")
+	for range 20 {
+		put(t, modest, "k", "v")
+	}
+	flood := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	for range 200 {
+		response, err := flood.Get(d.server.ClientURL + "/v2/keys/")
+		Must(t, err)
+		response.Body.Close()
+	}
+	d.await("top --by=clients --once", `LIBRARY\n.* 127.0.0.1:\* .*Go-http-client`)
+}
+
+func TestWorkCountsComparedAndRevokedKeys(t *testing.T) {
+	d := single(t)
+	filler := connect(t, d.server, "", "127.0.0.2")
+	lease, err := filler.Grant(t.Context(), 600)
+	Must(t, err)
+	for batch := range 10 {
+		var puts []clientv3.Op
+		for number := range 100 {
+			puts = append(puts, clientv3.OpPut(fmt.Sprint("k/", batch, "/", number), "v", clientv3.WithLease(lease.ID)))
+		}
+		_, err := filler.Txn(t.Context()).Then(puts...).Commit()
+		Must(t, err)
+	}
+
+	exist := clientv3.Compare(clientv3.Version("k/"), ">", 0).WithPrefix()
+	_, err = connect(t, d.server, "", "127.0.0.3").Txn(t.Context()).If(exist).Commit()
+	Must(t, err)
+	_, err = connect(t, d.server, "", "127.0.0.4").Txn(t.Context()).If(exist).Then(clientv3.OpPut("w", "v")).Commit()
+	Must(t, err)
+	_, err = connect(t, d.server, "", "127.0.0.5").Revoke(t.Context(), lease.ID)
+	Must(t, err)
+
+	var ranking struct {
+		Entries []struct {
+			Address string
+			Work    int
+		}
+	}
+	d.json("top --by=addresses --sort=work --once", &ranking)
+	for _, entry := range ranking.Entries[:4] {
+		if entry.Work < 500 {
+			t.Errorf("%+v", ranking)
+		}
 	}
 }

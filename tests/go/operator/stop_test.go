@@ -11,6 +11,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/client/v3/concurrency"
 
 	. "quorate/tests/harness"
 )
@@ -57,12 +58,33 @@ func TestARateDelaysAFlood(t *testing.T) {
 	d.ends(1, "limit remove user:batch", "has no limit")
 }
 
+func TestLocksAreReleasedAndHealthIsCheckedBesideAFlood(t *testing.T) {
+	d := single(t)
+	client := connect(t, d.server, "", "127.0.0.1")
+	session, err := concurrency.NewSession(client)
+	Must(t, err)
+	mutex, election := concurrency.NewMutex(session, "lock"), concurrency.NewElection(session, "election")
+	Must(t, mutex.Lock(t.Context()))
+	Must(t, election.Campaign(t.Context(), "me"))
+
+	// A delayed call of this connection would wait for 1,000 s, and one of another connection for a second.
+	d.run("limit set address:127.0.0.1 --requests=1")
+	for range 1_000 {
+		go client.Get(t.Context(), "k")
+	}
+	d.await("limit list", ` (99\d|1,000) `)
+	Must(t, mutex.Unlock(within(t, ReadyLimit)))
+	Must(t, election.Resign(within(t, ReadyLimit)))
+	d.run("clients kill address:127.0.0.1 --for=1h")
+	d.run("endpoint health", "is healthy")
+}
+
 func TestARateOnAPrefixCoversEveryWayToIt(t *testing.T) {
 	d := single(t)
 	client := connect(t, d.server, "", "127.0.0.2")
 	d.run("limit set prefix:/p/ --requests=1")
 	v2 := func(ctx context.Context) error {
-		request, _ := http.NewRequestWithContext(ctx, "PUT", d.server.ClientURL+"/v2/keys/p/k?value=v", nil)
+		request, _ := http.NewRequestWithContext(ctx, "POST", d.server.ClientURL+"/v2/keys/p?value=v", nil)
 		response, err := http.DefaultClient.Do(request)
 		if err == nil {
 			response.Body.Close()

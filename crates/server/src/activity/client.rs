@@ -16,6 +16,9 @@ use std::time::Instant;
 /// The most bytes of a library's name, and of a user's name in a list.
 const LIBRARY_BYTES_MAX: usize = 48;
 const USER_BYTES_MAX: usize = 128;
+/// A connection that closes with fewer calls than this, and before its first ranking, is ranked without its port. A program that
+/// connects again for each call would otherwise be thousands of small clients.
+const BRIEF_CALLS: u64 = 1_000;
 
 /// Returns a user's name as lists and authors hold it.
 pub(crate) fn short_name(user: &str) -> &str {
@@ -53,6 +56,8 @@ struct State {
     /// The totals at the last two ticks, the older one first.
     marks: [(Instant, Counts); 2],
     is_closed: bool,
+    /// See [`BRIEF_CALLS`].
+    is_brief: bool,
 }
 
 impl Client {
@@ -62,7 +67,14 @@ impl Client {
         let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
 
         let (none, now) = (Counts::default(), Instant::now());
-        let state = State { user: None, total: none, unranked: none, marks: [(now, none); 2], is_closed: false };
+        let state = State {
+            user: None,
+            total: none,
+            unranked: none,
+            marks: [(now, none); 2],
+            is_closed: false,
+            is_brief: false,
+        };
         Self {
             id,
             socket,
@@ -133,8 +145,9 @@ impl Client {
     /// Ranks the last counts. Calls that end after their connection are then ranked at once.
     pub(super) fn close(&self, tables: &Mutex<Tables>) {
         let mut state = self.state.lock();
-        self.rank(&mut state, tables);
         state.is_closed = true;
+        state.is_brief = state.unranked == state.total && state.total.calls < BRIEF_CALLS;
+        self.rank(&mut state, tables);
     }
 
     fn rank(&self, state: &mut State, tables: &Mutex<Tables>) {
@@ -145,7 +158,11 @@ impl Client {
 
         let user = state.user.as_deref().map_or("", short_name);
         let ip = self.ip().map_or_else(|| "unix".to_owned(), |ip| ip.to_string());
-        let client = format!("{}\0{}\0{}", self.address(), user.replace('\0', " "), self.library());
+        let address = match self.address.rsplit_once(':') {
+            Some((host, _)) if state.is_brief => &format!("{host}:*"),
+            _ => self.address(),
+        };
+        let client = format!("{address}\0{}\0{}", user.replace('\0', " "), self.library());
 
         let mut tables = tables.lock();
         add(&mut tables.total, &counts);

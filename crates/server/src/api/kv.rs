@@ -201,7 +201,9 @@ async fn read_txn<'a>(
         let Some(mut reading) = begin(reader) else { return Ok(None) };
         loop {
             let turn = reading.turn(reader)?;
-            turns::made(reading.take_work() / WORK_PART);
+            let work = reading.take_work();
+            turns::made(work / WORK_PART);
+            call.request().note_txn_work(work);
             if reading.held_bytes() > HELD_BYTES_MAX {
                 return Err(Error::AnswerTooLarge);
             }
@@ -211,7 +213,10 @@ async fn read_txn<'a>(
                 Turn::Done(answered) => return Ok(Some(answered)),
                 Turn::Overtaken => break,
                 Turn::Needs(long) => match read_long(call, long).await? {
-                    Some(reply) => reading.found(reply),
+                    Some(reply) => {
+                        call.request().note_txn_work(reply.work);
+                        reading.found(reply);
+                    }
                     None => break,
                 },
                 Turn::GoesOn => {}

@@ -77,7 +77,9 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
 }
 
 pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
+    let keys = call.reader().lease_key_count(request.id);
     let applied = call.propose(Operation::LeaseRevoke(request)).await?;
+    call.request().note_keys_touched(keys as u64);
     Ok(done(call, &applied))
 }
 

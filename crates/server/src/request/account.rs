@@ -35,6 +35,8 @@ pub(super) struct Notes {
     key: OnceLock<Bytes>,
     /// The keys that the call has visited or deleted.
     keys_touched: AtomicU64,
+    /// The store's work for a transaction, which also covers the keys that its comparisons visit.
+    txn_work: AtomicU64,
     /// The time that the call has waited for limits.
     delay_microseconds: AtomicU64,
     /// The store's revision after the call's last change, or the v2 index.
@@ -99,6 +101,17 @@ impl Request {
 
     pub(crate) fn note_keys_touched(&self, count: u64) {
         self.notes.keys_touched.fetch_add(count, Relaxed);
+    }
+
+    pub(crate) fn note_txn_work(&self, work: u64) {
+        self.notes.txn_work.fetch_add(work, Relaxed);
+    }
+
+    /// Returns about how many keys the call has visited or deleted.
+    fn keys_touched(&self) -> u64 {
+        // The work of a small transaction is mostly the fixed price of its operations, and says little about keys.
+        let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
+        self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
     }
 
     pub(crate) fn note_range(&self, reply: &RangeReply) {
@@ -188,7 +201,7 @@ impl Request {
     }
 
     pub(super) fn account_for(&self, key: Option<&[u8]>, call: &Ended<'_>) {
-        let keys_touched = self.notes.keys_touched.load(Relaxed);
+        let keys_touched = self.keys_touched();
         let counts = Counts { calls: 1, bytes_in: call.bytes_in, bytes_out: call.bytes_out, work: 1 + keys_touched };
         self.count(&Counts { bytes_out: call.bytes_out - call.bytes_counted, ..counts });
         if let Some(key) = key {
@@ -236,7 +249,7 @@ impl Request {
         }
 
         let command = self.command.load(Relaxed);
-        let keys_touched = self.notes.keys_touched.load(Relaxed);
+        let keys_touched = self.keys_touched();
         let Stages { queue, log, apply } = self.gate.handle.stages(command, call.started + delay);
         let steps = [
             (queue, "in the queue for the log"),

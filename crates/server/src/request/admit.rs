@@ -27,6 +27,9 @@ const UNAUDITED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
+/// The key that `etcdctl endpoint health` reads. A limit must not make a member look unhealthy.
+const HEALTH_KEY: &str = "health";
+
 /// The wait of a call that is not admitted at once, or its refusal.
 pub(crate) type Admission = BoxFuture<'static, Result<(), Status>>;
 
@@ -43,14 +46,16 @@ impl Authorized {
     /// Returns `None` if the act may go on at once.
     pub(crate) fn admit(&self, act: Act<'_>) -> Option<Admission> {
         let demand = match act {
+            Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
+            // A lock or a leadership is a key with a lease.
+            _ if keys::released(act).is_some_and(|key| self.reader().has_lease(key)) => Demand::Upkeep,
             Act::Txn(_) if self.request.reads_only.load(Relaxed) => Demand::Read,
             Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => Demand::Read,
             Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
             Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => Demand::Write,
             Act::Contend { .. } | Act::Proclaim { .. } => Demand::Write,
-            // These calls delete any key that they name. A key without a lease is no lock and no leadership.
-            Act::Unlock(key) | Act::Resign(key) if !self.reader().has_lease(key) => Demand::Write,
-            Act::LeaseRenew(_) | Act::LeaseRevoke(_) | Act::Unlock(_) | Act::Resign(_) => Demand::Upkeep,
+            Act::Unlock(_) | Act::Resign(_) => Demand::Write,
+            Act::LeaseRenew(_) | Act::LeaseRevoke(_) => Demand::Upkeep,
             Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
             Act::Call(_) | Act::Members | Act::Unknown => return None,
         };

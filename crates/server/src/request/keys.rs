@@ -1,8 +1,8 @@
 //! The keys that an act names, for the limits on prefixes and for the rankings.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{RequestOp, TxnRequest};
 use quorate_store::auth::Act;
 
 /// A test of a key and its range end.
@@ -46,6 +46,21 @@ pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
             });
             first
         }
+    }
+}
+
+/// Returns the key that an act deletes, if it has one of the forms in which clients release a lock or a leadership.
+pub(super) fn released(act: Act<'_>) -> Option<&[u8]> {
+    match act {
+        Act::Unlock(key) | Act::Resign(key) => Some(key),
+        Act::DeleteRange(delete) if delete.range_end.is_empty() => Some(&delete.key),
+        Act::Txn(TxnRequest { compare, success, failure }) => match (&compare[..], &success[..], &failure[..]) {
+            ([guard], [RequestOp { request: Some(Request::RequestDeleteRange(delete)) }], []) => {
+                released(Act::DeleteRange(delete)).filter(|key| guard.key == key && guard.range_end.is_empty())
+            }
+            _ => None,
+        },
+        _ => None,
     }
 }
 

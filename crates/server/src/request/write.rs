@@ -85,6 +85,7 @@ impl Authorized {
             }
         };
 
+        self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
         // Each connection has two ids in the fair queue: one for light writes and one for heavy writes. The connection
         // may come from a proxy, where one client's heavy writes must not delay other clients' light writes.

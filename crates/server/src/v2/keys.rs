@@ -102,9 +102,10 @@ fn admit(call: &Authorized, asked: &Asked, key: &[u8]) -> Option<Admission> {
         Asked::Change { .. } => Demand::Write,
     };
 
-    // The byte after the slash ends the range of the keys below a folder.
-    let below = asked.is_recursive().then(|| [key.strip_suffix(b"/").unwrap_or(key), b"0"].concat());
-    call.admit_demand(demand, Act::Inspect { key, range_end: below.as_deref().unwrap_or_default() })
+    // The key may be a folder, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
+    let with = |last: &[u8]| [key.strip_suffix(b"/").unwrap_or(key), last].concat();
+    let range_end = if asked.is_recursive() { with(b"0") } else { Vec::new() };
+    call.admit_demand(demand, Act::Inspect { key: &with(b"/"), range_end: &range_end })
 }
 
 async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {

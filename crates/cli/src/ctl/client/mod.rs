@@ -283,6 +283,12 @@ impl Client {
         if is_late { CallError::deadline() } else { error }
     }
 
+    /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses TLS.
+    pub(crate) fn would_expose_login(&self, endpoints: &[String]) -> bool {
+        let is_plain = Route::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
+        is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
+    }
+
     /// Makes more endpoints known, to be tried when the others do not answer, and protected as those are.
     pub(crate) fn reach_also<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
         // What members advertise need not be anything that can be reached.

@@ -173,7 +173,7 @@ async fn kill_clients(target: String, mut run: Invocation) -> Result<(), Failure
         _ => {}
     }
 
-    print_kill(form, closed, blocked.as_ref())?;
+    print_kill(form, closed, blocked.as_ref(), seconds)?;
     outcome
 }
 
@@ -188,13 +188,15 @@ async fn block(survey: &mut Survey, user: &str, address: &str, seconds: u64) -> 
     Ok(reply.set.into_iter().find_map(|status| status.limit).unwrap_or_default())
 }
 
-fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>) -> Result<(), Failure> {
+fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>, seconds: u64) -> Result<(), Failure> {
     let text = || {
         let next = match blocked {
             Some(limit) => {
                 format!(" {} is blocked until {}.", limit::target_text(limit), time_text(limit.until_unix_s))
             }
-            None if closed > 0 => " Clients connect again at once; --for=TIME keeps them out.".to_owned(),
+            None if closed > 0 && seconds == 0 => {
+                " Clients connect again at once; --for=TIME keeps them out.".to_owned()
+            }
             None => String::new(),
         };
         format!("Closed {}.{next}\n", counted(closed, "connection"))

@@ -110,7 +110,8 @@ fn parse_size(text: &str) -> Option<u64> {
         .filter(|letter| !letter.is_empty())
         .map_or((1_000.0_f64, unit), |letter| (1_024.0, letter));
     let power = (0..).zip(["", "k", "m", "g", "t"]).find_map(|(power, known)| (known == letter).then_some(power))?;
-    Some((number.parse::<f64>().ok()? * base.powi(power)).round() as u64)
+    let bytes = (number.parse::<f64>().ok()? * base.powi(power)).round();
+    (bytes < u64::MAX as f64).then_some(bytes as u64)
 }
 
 fn print_change(form: Form, reply: &LimitResponse, verb: &str) -> Result<(), Failure> {
@@ -185,6 +186,6 @@ mod tests {
     fn sizes_have_decimal_and_binary_units() {
         let sizes = ["0", "1000", "7B", "1.5kb", "500 MB", "1KiB", "2Gi"].map(parse_size);
         assert_eq!(sizes, [0, 1_000, 7, 1_500, 500_000_000, 1_024, 2 << 30].map(Some));
-        assert_eq!(["", "MB", "-1", "1e3", "1iB", "1.2.3", "1x"].map(parse_size), [None; 7]);
+        assert_eq!(["", "MB", "-1", "1e3", "1iB", "1.2.3", "1x", "99999999TB"].map(parse_size), [None; 8]);
     }
 }

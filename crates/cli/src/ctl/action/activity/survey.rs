@@ -12,7 +12,6 @@ use quorate_proto::quoratepb::{ActivityResponse, KillResponse};
 use super::explained;
 use crate::ctl::client::{Call, Client};
 use crate::ctl::failure::Failure;
-use crate::ctl::settings::Settings;
 
 /// The time that the other members have for a login and an answer. An operator in a hurry must not wait long for a dead member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,10 +69,9 @@ impl Survey {
         let ResponseHeader { cluster_id, member_id, .. } = first.header();
 
         // A member that has never started has no URLs, and no clients.
-        let settings = Arc::new(self.home.settings().quiet());
         let others = members.iter().filter(|member| member.id != member_id && !member.client_ur_ls.is_empty());
         let asking = others.map(|member| {
-            let asked = ask_member(&settings, member, self.others.remove(&member.id), request.clone());
+            let asked = ask_member(&self.home, member, self.others.remove(&member.id), request.clone());
             async move { (member, tokio::time::timeout(MEMBER_TIMEOUT, asked).await) }
         });
 
@@ -99,14 +97,17 @@ impl Survey {
 }
 
 async fn ask_member<Request: Call>(
-    settings: &Arc<Settings>,
+    home: &Client,
     member: &Member,
     known: Option<Client>,
     request: Request,
 ) -> Result<(Client, Request::Reply), Failure> {
     let mut client = match known {
         Some(client) => client,
-        None => Client::of_endpoints(settings, member.client_ur_ls.clone()).await?,
+        None if home.would_expose_login(&member.client_ur_ls) => {
+            return Err(Failure::failed("it has no TLS there, and your login is not sent in clear text"));
+        }
+        None => Client::of_endpoints(&Arc::new(home.settings().quiet()), member.client_ur_ls.clone()).await?,
     };
     let reply = client.ask(request).await.map_err(explained)?;
     Ok((client, reply))
