@@ -47,7 +47,7 @@ const POSTGRES: Tool = Tool {
 const ALL: [Tool; 2] = [GO, OLD_CLIENT];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 17] = [
+const PARTS: [(&str, &[Tool]); 18] = [
     ("apiserver", &[ROOT, CURL, command!("kube-apiserver", ""), command!("helm", "")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
@@ -73,6 +73,7 @@ const PARTS: [(&str, &[Tool]); 17] = [
     ("node", &[command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
     ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),
+    ("services", &[ROOT]),
     ("tls", &[OPENSSL]),
     (
         "packages for users",

@@ -152,9 +152,7 @@ async fn attend(
         // A signal to the whole group can end the child before this process has seen it.
         if is_asked || status.as_ref().is_ok_and(|status| status.signal().is_some()) {
             // A shell ends at the signal without passing it on, and the program that it runs would go on working.
-            family = family_of(&child, orphans);
-            family.iter().for_each(|process| process.send(Signal::TERM));
-            all_ended(&family).await;
+            end_family(&child, orphans, &mut family).await;
         }
         status
     };
@@ -162,8 +160,7 @@ async fn attend(
         never = reap_orphans(), if orphans == Orphans::Adopted => match never {},
         status = ended => check_status(program, status).map(|()| true),
         () = over => {
-            family.extend(family_of(&child, orphans));
-            end_all(&mut child, &family).await;
+            end_all(&mut child, orphans, &mut family).await;
             Ok(false)
         }
     }
@@ -232,23 +229,47 @@ fn pid_of(child: &Child) -> Option<Pid> {
 
 /// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
 /// that it is known to have started, even if it has ended since.
-async fn end_all(child: &mut Child, family: &[Process]) {
-    for process in family {
-        process.send(Signal::TERM);
-    }
+async fn end_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
+    family.extend(family_of(child, orphans));
+    family.iter().for_each(|process| process.send(Signal::TERM));
     terminate(child);
+
     let ended = async {
         let _ = child.wait().await;
         all_ended(family).await;
+        end_family(child, orphans, family).await;
     };
     if tokio::time::timeout(GRACE, ended).await.is_err() {
-        // What was started since. The child's own number counts only while it was not waited for.
-        let alive = family.iter().filter(|process| process.is_alive()).map(|process| process.pid);
-        let later: Vec<Process> = pid_of(child).into_iter().chain(alive).flat_map(Process::below).collect();
-        for process in family.iter().chain(&later) {
-            process.send(Signal::KILL);
+        kill_all(child, orphans, family);
+        let _ = child.wait().await;
+    }
+}
+
+/// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they started meanwhile.
+async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) {
+    loop {
+        *family = family_of(child, orphans);
+        if family.is_empty() {
+            return;
         }
-        let _ = child.kill().await;
+        family.iter().for_each(|process| process.send(Signal::TERM));
+        all_ended(family).await;
+    }
+}
+
+/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no new one.
+fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
+    loop {
+        let alive = family.iter().filter(|process| process.is_alive()).map(|process| process.pid);
+        let mut later: Vec<Process> = alive.flat_map(Process::below).chain(family_of(child, orphans)).collect();
+        later.retain(|process| family.iter().all(|known| known.pid != process.pid));
+
+        let _ = child.start_kill();
+        family.iter().chain(&later).for_each(|process| process.send(Signal::KILL));
+        if later.is_empty() {
+            return;
+        }
+        family.append(&mut later);
     }
 }
 

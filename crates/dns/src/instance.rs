@@ -144,7 +144,9 @@ pub fn parse_address(text: &str) -> Option<(Host, u16)> {
         None => (0, text),
     };
 
-    let bracketed = |host: &str| Some(Host::Address(host.strip_prefix('[')?.strip_suffix(']')?.parse().ok()?));
+    let bracketed = |host: &str| {
+        Some(Host::Address(host.strip_prefix('[')?.strip_suffix(']')?.parse::<IpAddr>().ok()?.to_canonical()))
+    };
     if let Some(host) = Host::parse(text).or_else(|| bracketed(text)) {
         return Some((host, default_port));
     }

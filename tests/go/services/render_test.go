@@ -5,8 +5,11 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"golang.org/x/time/rate"
 
 	. "quorate/tests/harness"
 )
@@ -224,4 +227,68 @@ func TestRenderFollowsLinksAndRepairsFilesWithoutAChangeOfKeys(t *testing.T) {
 	for _, file := range []string{"new/a", "new/file", "end", "plain/a"} {
 		s.awaitFile(file, "1")
 	}
+}
+
+func TestObserveFindsAClusterThatWentBackAndHasPassedItsRevision(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "old")
+	observer := s.start("observe", "app/")
+	observer.says("old", 1)
+	s.put("app/gone", "watched")
+	observer.says("watched", 1)
+
+	observer.Process.Signal(syscall.SIGSTOP)
+	s.server.Kill()
+	Must(t, os.RemoveAll(s.server.DataDir))
+	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+	s.server.AwaitReady()
+	s.client = Client(t, s.server)
+	s.put("app/a", "new")
+	for range 5 {
+		s.put("other", "")
+	}
+	observer.Process.Signal(syscall.SIGCONT)
+	observer.says("DELETE\napp/gone", 1)
+	observer.says("new", 1)
+}
+
+// The line carries 200 KB a second, so the read after the outage takes longer than the pause between two rounds.
+func TestRenderCatchesUpOverASlowLine(t *testing.T) {
+	s := newScene(t)
+	var isSlow atomic.Bool
+	line := rate.NewLimiter(200_000, 64<<10)
+	relay := s.relay(func([]byte) {}, func(piece []byte) {
+		if isSlow.Load() {
+			line.WaitN(t.Context(), len(piece))
+		}
+	})
+	s.put("app/large", strings.Repeat("x", 1_400_000), "app/v", "1")
+	p := s.prepare("render", "app", "--to-folder=out")
+	p.Args[3] = relay
+	p.launch()
+	s.awaitFile("out/v", "1")
+	s.put("app/v", "2")
+	s.awaitFile("out/v", "2")
+
+	isSlow.Store(true)
+	s.server.Kill()
+	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+	s.server.AwaitReady()
+	s.client = Client(t, s.server)
+	s.put("app/v", "3")
+	s.awaitFile("out/v", "3")
+}
+
+func TestAFileThatCannotBeMovedInChangesNoOther(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "1", "app/gone", "1")
+	s.run(0, "", "render", "app", "--to-folder=out", "--once")
+	Must(t, os.Mkdir(s.path("out/m"), 0o755))
+	Must(t, syscall.Mount("none", s.path("out/m"), "tmpfs", 0, ""))
+	t.Cleanup(func() { syscall.Unmount(s.path("out/m"), syscall.MNT_DETACH) })
+
+	s.put("app/a", "2", "app/m/x", "2")
+	s.delete("app/gone")
+	s.run(1, "m/x", "render", "app", "--to-folder=out", "--once")
+	s.holds("out/a", "1", "out/gone", "1")
 }

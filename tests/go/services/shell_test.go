@@ -206,3 +206,15 @@ func TestAnInstanceEndsWithTheOrphansOfItsCommand(t *testing.T) {
 	p.endsWith(255, "")
 	s.holds("log", "runs\nstops\n")
 }
+
+func TestALockIsHeldUntilProcessesThatStartAtTheEndHaveEnded(t *testing.T) {
+	s := newScene(t)
+	s.write("job", "trap 'trap \"\" TERM; (sleep 1; echo late >> log) & exit' TERM; echo one >> log; while :; do sleep 0.05; done")
+	one := s.start("lock", "l", "--", "sh", "-c", "sh job; true")
+	s.awaitFile("log", "one\n")
+	s.start("lock", "l", "--", "sh", "-c", "echo two >> log")
+	s.awaitCount("l/", 2)
+
+	Must(t, one.Process.Signal(syscall.SIGTERM))
+	s.awaitFile("log", "one\nlate\ntwo\n")
+}

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
 use super::pages::range_of;
 use crate::ctl::client::{Client, Deadline, Watch};
-use crate::ctl::failure::{self, Failure};
+use crate::ctl::failure::{self, CallError, Failure};
 use crate::ctl::watch_reply::WatchReply;
 use quorate_go_compat::word;
 
@@ -25,10 +26,10 @@ pub(crate) struct Live {
     revision: i64,
     /// Whether the keys must be read again, because the watch has missed changes or may have.
     is_stale: bool,
-    /// Whether the watch has resumed on a new stream, and the cluster's revision was not compared yet.
+    /// Whether the watch has resumed on a new stream, and `known` was not compared with the cluster yet.
     is_resumed: bool,
-    /// Whether the caller wants only the newest state, and not each change.
-    wants_state: bool,
+    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long read again.
+    reading: Option<BoxFuture<'static, (Client, Result<pb::RangeResponse, CallError>)>>,
 }
 
 impl Live {
@@ -46,25 +47,27 @@ impl Live {
     /// # Errors
     /// The server refuses the request, or does not answer.
     pub(crate) async fn start_by(
-        mut client: Client,
+        client: Client,
         prefix: &str,
         deadline: Deadline,
     ) -> Result<(Self, pb::RangeResponse), Failure> {
         let (key, range_end) = range_of(&word::bytes(prefix));
-        let range = pb::RangeRequest { key, range_end, ..Default::default() };
+        Self::of_range(client, pb::RangeRequest { key, range_end, ..Default::default() }, deadline).await
+    }
+
+    /// Works like [`Self::start_by`], for any key or range.
+    ///
+    /// # Errors
+    /// The server refuses the request, or does not answer.
+    pub(crate) async fn of_range(
+        mut client: Client,
+        range: pb::RangeRequest,
+        deadline: Deadline,
+    ) -> Result<(Self, pb::RangeResponse), Failure> {
         let read = client.call(range.clone(), deadline).await?;
         let watch = watch_after(&client, &range, &read);
         let (known, revision) = (by_key(&read), read.header.unwrap_or_default().revision);
-        Ok((
-            Self { client, range, known, watch, revision, is_stale: false, is_resumed: false, wants_state: false },
-            read,
-        ))
-    }
-
-    /// Reads the keys again after every broken connection. That may skip changes, but it also finds a cluster that was restored and has
-    /// already passed the old revision.
-    pub(crate) fn for_state(self) -> Self {
-        Self { wants_state: true, ..self }
+        Ok((Self { client, range, known, watch, revision, is_stale: false, is_resumed: false, reading: None }, read))
     }
 
     /// Returns the keys as they were at the revision of the last change that was reported.
@@ -78,10 +81,13 @@ impl Live {
     /// Why the server ended the watch.
     pub(crate) async fn next(&mut self) -> Result<WatchReply, Failure> {
         loop {
-            // A restore from a backup takes the revision back. The read is linearizable, so a member that lags does not look like that.
+            // After a restore from a backup, the cluster lacks the known revision, or has other keys at that revision.
             if self.is_resumed {
-                let read = self.client.call(pb::RangeRequest { count_only: true, ..self.range.clone() }, None).await?;
-                self.is_stale = self.wants_state || read.header.unwrap_or_default().revision < self.revision;
+                self.is_stale = match self.read_at(self.revision).await {
+                    Ok(read) => by_key(&read) != self.known,
+                    Err(CallError { code: tonic::Code::OutOfRange, .. }) => true,
+                    Err(error) => return Err(error.into()),
+                };
                 self.is_resumed = false;
             }
 
@@ -118,9 +124,24 @@ impl Live {
         }
     }
 
+    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has that revision.
+    async fn read_at(&mut self, revision: i64) -> Result<pb::RangeResponse, CallError> {
+        let reading = self.reading.get_or_insert_with(|| {
+            let (mut client, range) = (self.client.clone(), pb::RangeRequest { revision, ..self.range.clone() });
+            Box::pin(async move {
+                let read = client.call(range, None).await;
+                (client, read)
+            })
+        });
+
+        let (client, read) = reading.await;
+        (self.client, self.reading) = (client, None);
+        read
+    }
+
     /// Reads the keys again, and goes on from there.
     async fn difference(&mut self) -> Result<WatchReply, Failure> {
-        let read = self.client.call(self.range.clone(), None).await?;
+        let read = self.read_at(0).await?;
         let revision = read.header.unwrap_or_default().revision;
         let newer = by_key(&read);
         let events = difference(&self.known, &newer, revision);

@@ -221,9 +221,9 @@ async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infa
 }
 
 async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease: i64) -> Result<Infallible, Failure> {
-    let (mut live, read) = Live::start(client.clone(), key).await?;
-    let key_bytes = word::bytes(key);
-    let mut holder = read.kvs.iter().find(|kv| kv.key == key_bytes).map(|kv| kv.lease);
+    let range = pb::RangeRequest { key: word::bytes(key).into(), ..Default::default() };
+    let (mut live, read) = Live::of_range(client.clone(), range, client.command_deadline()).await?;
+    let mut holder = read.kvs.first().map(|kv| kv.lease);
     loop {
         match holder {
             Some(holder) if holder == lease => {}
@@ -237,7 +237,7 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
         let before = holder;
         while holder == before {
             for event in live.next().await?.events {
-                let Some(kv) = event.kv.as_ref().filter(|kv| kv.key == key_bytes) else { continue };
+                let Some(kv) = &event.kv else { continue };
                 holder = (event.r#type() == EventType::Put).then_some(kv.lease);
             }
         }

@@ -8,9 +8,12 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{hex, quote};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 
 use super::staging::{self, HIDDEN, Staging, failed, has_content};
@@ -100,6 +103,9 @@ impl Folder {
         let gone: Vec<&Path> =
             owned.files.keys().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
         if !gone.is_empty() || wanted.values().any(|file| !file.is_current) {
+            let changed = wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| path);
+            changed.chain(&gone).try_for_each(|path| self.ensure_changeable(path))?;
+
             let new = self.stage(&wanted, commands.check.is_some())?;
             commands.check(&new).await?;
             self.install(&new, &wanted, &gone, owned.clone())?;
@@ -143,6 +149,19 @@ impl Folder {
             Ok(found) if found.is_dir() && self.holds_only_own(path, owned) => Ok(missing),
             Ok(_) => Err("this command did not write what is at its path; remove that to let the key have it"),
         }
+    }
+
+    /// Fails if a file could not be moved to this path. A failure halfway through [`Self::install`] would leave old and new files mixed.
+    fn ensure_changeable(&self, path: &Path) -> Result<(), String> {
+        let folder =
+            self.root.join(parents(path).take_while(|parent| self.is_folder(parent)).last().unwrap_or(Path::new("")));
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+
+        let outcome = match access(&folder, Access::WRITE_OK | Access::EXEC_OK) {
+            Ok(()) if device(&folder) != device(&self.root) => Err(Errno::XDEV),
+            outcome => outcome,
+        };
+        outcome.map_err(|errno| failed("change", &self.root.join(path), &errno.into()))
     }
 
     /// Returns whether a folder and all that it holds were made here.

@@ -99,7 +99,7 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
     if is_once {
         return target.round(&keys(&live, &prefix), &commands).await.map_err(Failure::failed);
     }
-    follow(live.for_state(), &prefix, &place, target, &commands).await
+    follow(live, &prefix, &place, target, &commands).await
 }
 
 async fn print(mut run: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
