@@ -82,6 +82,9 @@ func TestLocksAreReleasedAndHealthIsCheckedBesideAFlood(t *testing.T) {
 func TestARateOnAPrefixCoversEveryWayToIt(t *testing.T) {
 	d := single(t)
 	client := connect(t, d.server, "", "127.0.0.2")
+	lease, err := client.Grant(t.Context(), 600)
+	Must(t, err)
+	put(t, client, "/p/lock", "mine", clientv3.WithLease(lease.ID))
 	d.run("limit set prefix:/p/ --requests=1")
 	v2 := func(ctx context.Context) error {
 		request, _ := http.NewRequestWithContext(ctx, "POST", d.server.ClientURL+"/v2/keys/p?value=v", nil)
@@ -93,6 +96,11 @@ func TestARateOnAPrefixCoversEveryWayToIt(t *testing.T) {
 	}
 	ways := []func(context.Context) error{
 		v2,
+		func(ctx context.Context) error {
+			wrong := clientv3.Compare(clientv3.Value("/p/lock"), "=", "wrong")
+			_, err := client.Txn(ctx).If(wrong).Then(clientv3.OpDelete("/p/lock")).Commit()
+			return err
+		},
 		func(ctx context.Context) error {
 			_, err := client.Get(ctx, "", clientv3.WithPrefix())
 			return err
@@ -111,8 +119,8 @@ func TestARateOnAPrefixCoversEveryWayToIt(t *testing.T) {
 	for _, way := range ways {
 		Must(t, way(within(t, ReadyLimit)))
 	}
-	if took := time.Since(began); took < 2800*time.Millisecond {
-		t.Errorf("four calls took %v", took)
+	if took := time.Since(began); took < 3800*time.Millisecond {
+		t.Errorf("five calls took %v", took)
 	}
 }
 
@@ -131,6 +139,7 @@ func TestAKilledClientStaysOutAndRootStaysIn(t *testing.T) {
 	}
 	d.run("clients", `batch .* an operator killed it`)
 	d.as("batch").ends(1, "put app/k v", "an operator has blocked")
+	d.as("batch").ends(1, "get app/k --command-timeout=3s", "^Error: .*an operator has blocked")
 	d.as("web").run("put app/k meanwhile")
 
 	// The watch has tried again all the time, and has missed nothing when the block ends.
@@ -152,6 +161,60 @@ func TestAKilledClientStaysOutAndRootStaysIn(t *testing.T) {
 	d.run("clients kill address:127.0.0.1 --for=1s")
 	d.as("web").await("put app/k v", "OK")
 	d.ends(1, "clients kill 123", "no open connection")
+}
+
+func TestEachBlockEndsTheWatchesOfItsTarget(t *testing.T) {
+	d := single(t)
+	for round := 1; round <= 2; round++ {
+		client := connect(t, d.server, "", "127.0.0.2")
+		watch(t, client, "app/")
+		block := `{"set":[{"scope":"ADDRESS","name":"MTI3LjAuMC4y","kind":"BLOCK"}],"seconds":600}`
+		response, err := http.Post(d.server.ClientURL+"/v3/quorate/limit", "", strings.NewReader(block))
+		Must(t, err)
+		response.Body.Close()
+
+		d.await("clients", fmt.Sprintf(`(?s)(an operator has blocked.*){%d}`, round))
+		client.Close()
+		d.run("limit remove address:127.0.0.2")
+	}
+}
+
+func TestCallsOfTheV2APIThatWaitLoseTheirRights(t *testing.T) {
+	d := single(t)
+	send := func(user, method, path, body string) int {
+		request, _ := http.NewRequestWithContext(t.Context(), method, d.server.ClientURL+"/v2/"+path, strings.NewReader(body))
+		request.SetBasicAuth(user, "pw")
+		response, err := http.DefaultClient.Do(request)
+		if err != nil {
+			return 0
+		}
+		response.Body.Close()
+		return response.StatusCode
+	}
+	send("root", "PUT", "auth/users/root", `{"user":"root","password":"pw"}`)
+	send("root", "PUT", "auth/users/al", `{"user":"al","password":"pw","roles":["root"]}`)
+	send("root", "PUT", "auth/enable", "")
+	d.run("limit set user:v2/al --requests=1")
+
+	codes := make(chan int, 100)
+	for range cap(codes) {
+		go func() { codes <- send("al", "GET", "keys/", "") }()
+	}
+	d.await("limit list", ` (9\d|100) `)
+	if code := send("root", "DELETE", "auth/users/al", ""); code != 200 {
+		t.Fatal(code)
+	}
+	d.run("limit remove user:v2/al")
+
+	refused := 0
+	for range cap(codes) {
+		if <-codes == http.StatusUnauthorized {
+			refused++
+		}
+	}
+	if refused < 50 {
+		t.Errorf("only %d waiting calls were refused", refused)
+	}
 }
 
 func TestAdministrationPassesABlockWithoutAuthentication(t *testing.T) {

@@ -68,7 +68,7 @@ async fn guarded(wire: &[u8], size: usize) -> Option<Vec<u8>> {
 }
 
 /// Frames with small messages joined, however many: who has the same of them was told the same. Of the last frame there may be
-/// a part, unless it is one that waits until it is whole.
+/// a part, unless it is one that waits until it is whole. The guard drops empty DATA frames of streams that are not open.
 fn meaning(mut bytes: &[u8]) -> Vec<(Head, Vec<u8>)> {
     let is_open = |head: &Head| head.kind == DATA && !head.has(END_STREAM) && !head.has(PADDED);
     let mut frames: Vec<(Head, Vec<u8>)> = Vec::new();
@@ -78,6 +78,10 @@ fn meaning(mut bytes: &[u8]) -> Vec<(Head, Vec<u8>)> {
             break;
         }
         bytes = rest;
+        let was = |kind| frames.iter().any(|(earlier, _)| (earlier.kind, earlier.stream) == (kind, head.stream));
+        if head.kind == DATA && head.length == 0 && (!was(HEADERS) || was(super::frames::RST_STREAM)) {
+            continue;
+        }
         if head.kind == DATA {
             head.length = 0;
         }

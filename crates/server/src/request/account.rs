@@ -41,6 +41,8 @@ pub(super) struct Notes {
     delay_microseconds: AtomicU64,
     /// The store's revision after the call's last change, or the v2 index.
     pub(super) revision: AtomicI64,
+    /// The bytes of a streamed reply that were sent so far.
+    pub(super) streamed: AtomicU64,
     /// The lease that the call has granted, or 0.
     pub(super) granted: AtomicI64,
     pub(super) effects: Mutex<Effects>,

@@ -47,8 +47,7 @@ impl Authorized {
     pub(crate) fn admit(&self, act: Act<'_>) -> Option<Admission> {
         let demand = match act {
             Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
-            // A lock or a leadership is a key with a lease.
-            _ if keys::released(act).is_some_and(|key| self.reader().has_lease(key)) => Demand::Upkeep,
+            _ if self.releases(act) => Demand::Upkeep,
             Act::Txn(_) if self.request.reads_only.load(Relaxed) => Demand::Read,
             Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => Demand::Read,
             Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
@@ -60,6 +59,12 @@ impl Authorized {
             Act::Call(_) | Act::Members | Act::Unknown => return None,
         };
         self.admit_demand(demand, act)
+    }
+
+    /// Returns whether an act would give up a lock or a leadership, which is a key with a lease.
+    fn releases(&self, act: Act<'_>) -> bool {
+        let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
+        keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
     /// Works like [`Self::admit`], but moves the call into its wait. So the futures of calls that need no wait stay small.
@@ -188,6 +193,8 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
+            // Calls do not look at the throttles while there is no limit, so the last ones are dropped here.
+            self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
             }
@@ -205,14 +212,16 @@ impl Gate {
         }
     }
 
-    /// Ends the watches and waiting calls that blocked clients began before their block. A connection that was opened later stays,
-    /// so that its client is told why its calls fail.
+    /// Ends the watches and waiting calls that blocked clients began before their block. A connection that was opened after the last
+    /// change of the limits stays, so that its client is told why its calls fail.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {
                 continue;
             };
-            if self.block_of(client.user().as_deref(), client).is_some_and(|block| client.opened <= block.began) {
+            if self.block_of(client.user().as_deref(), client).is_some()
+                && self.throttles.have_changed_since(client.opened)
+            {
                 connection.close("an operator has blocked its user or address");
             }
         }

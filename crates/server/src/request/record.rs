@@ -53,8 +53,6 @@ pub(crate) struct Record {
     /// The request message, which is kept to log and audit the call. A call whose message never arrived is not logged as slow,
     /// because the client caused the delay.
     message: Option<Bytes>,
-    /// The bytes of a streamed reply that were sent so far.
-    streamed: u64,
 }
 
 impl Record {
@@ -62,7 +60,7 @@ impl Record {
         request.gate.metrics.method(method).started.increment();
         let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
         let span = request.gate.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
-        Self { request, method, started: Instant::now(), has_ended: false, span, message: None, streamed: 0 }
+        Self { request, method, started: Instant::now(), has_ended: false, span, message: None }
     }
 
     pub(crate) fn request(&self) -> &Arc<Request> {
@@ -128,10 +126,11 @@ impl Record {
     }
 
     fn account(&self, message: Option<&Bytes>, answer: Outcome<'_>, took: Duration) {
+        let streamed = self.request.notes.streamed.load(Relaxed);
         let (outcome, bytes_out) = match answer {
             Outcome::Message(bytes) => (Audited::Done, bytes.len() as u64),
-            Outcome::Pieces(_) => (Audited::Done, self.streamed),
-            Outcome::Refused(status) => (self.request.failure(status), self.streamed),
+            Outcome::Pieces(_) => (Audited::Done, streamed),
+            Outcome::Refused(status) => (self.request.failure(status), streamed),
         };
 
         let is_timed = message.is_some() && (slow::is_logged(self.method) || self.method == Method::RangeStream);
@@ -142,7 +141,7 @@ impl Record {
             took: is_timed.then_some(took),
             bytes_in: message.map_or(0, |message| message.len() as u64),
             bytes_out,
-            bytes_counted: self.streamed,
+            bytes_counted: streamed,
         });
         self.request.audit_call(self.method, message, outcome);
     }
@@ -230,11 +229,11 @@ impl Stream for Recorded {
         match &item {
             Some(Ok(chunk)) => {
                 record.sent(chunk.messages, chunk.bytes.len());
-                record.streamed += chunk.bytes.len() as u64;
+                record.request.notes.streamed.fetch_add(chunk.bytes.len() as u64, Relaxed);
                 record.request.count(&Counts { bytes_out: chunk.bytes.len() as u64, ..Counts::default() });
             }
             Some(Err(status)) => record.end(Outcome::Refused(status)),
-            None => record.end(Outcome::Pieces(record.streamed)),
+            None => record.end(Outcome::Pieces(record.request.notes.streamed.load(Relaxed))),
         }
         Poll::Ready(item)
     }

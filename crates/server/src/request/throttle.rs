@@ -30,6 +30,8 @@ pub(super) struct Throttles(RwLock<Current>);
 struct Current {
     /// The store's mark of the limits at the time when `throttles` was made.
     mark: u64,
+    /// When this member learned of that mark.
+    since: Option<Instant>,
     throttles: Arc<[Arc<Throttle>]>,
 }
 
@@ -37,8 +39,6 @@ struct Current {
 pub(super) struct Throttle {
     /// Its amount and its end are those of the first version of the limit. `pace` has the current ones.
     pub(super) limit: Limit,
-    /// When this member learned of the limit.
-    pub(super) began: Instant,
     ip: Option<IpAddr>,
     pace: Mutex<Pace>,
     queue: Arc<FairQueue>,
@@ -79,8 +79,13 @@ impl Throttles {
         for old in current.throttles.iter().filter(|old| !throttles.iter().any(|new| Arc::ptr_eq(old, new))) {
             old.pace.lock().is_removed = true;
         }
-        *current = Current { mark, throttles: throttles.clone() };
+        *current = Current { mark, since: Some(Instant::now()), throttles: throttles.clone() };
         throttles
+    }
+
+    /// Returns whether the limits have changed since this time, as far as [`Self::current`] has seen.
+    pub(super) fn have_changed_since(&self, time: Instant) -> bool {
+        self.0.read().since.is_some_and(|since| since >= time)
     }
 }
 
@@ -91,7 +96,6 @@ impl Throttle {
             Pace { rate: limit.amount, until_unix_s: limit.until_unix_s, is_removed: false, next: Instant::now() };
         Self {
             limit,
-            began: Instant::now(),
             ip,
             pace: Mutex::new(pace),
             queue: FairQueue::new(TURN),

@@ -69,19 +69,18 @@ pub(super) async fn answer(asker: &V2Request, head: &Parts, body: Sent, path: &[
 async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<ReplyBody> {
     // Rights that change from here on are judged again.
     let mark = asker.rights_mark();
-    let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else {
-        let text = "The request requires user authentication";
-        return refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0);
-    };
-    if let Some(admission) = admit(&call, &asked, key)
-        && let Err(status) = admission.await
-    {
-        asker.record().note_cause(&status.message);
-        return refuse(
-            StatusCode::SERVICE_UNAVAILABLE,
-            json::failure(300, "Raft Internal Error", status.message.as_bytes(), 0),
-            0,
-        );
+    let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else { return unauthorized() };
+    if let Some(admission) = admit(&call, &asked, key) {
+        if let Err(status) = admission.await {
+            asker.record().note_cause(&status.message);
+            let failure = json::failure(300, "Raft Internal Error", status.message.as_bytes(), 0);
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, failure, 0);
+        }
+
+        // The user may have lost the right while the request waited for a rate.
+        if asker.authorize_key(key, asked.is_recursive()).await.is_none() {
+            return unauthorized();
+        }
     }
 
     match asked {
@@ -92,6 +91,11 @@ async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<R
         },
         Asked::Change { change, with_nodes } => answer_change(&call, change, with_nodes).await,
     }
+}
+
+fn unauthorized() -> Response<ReplyBody> {
+    let text = "The request requires user authentication";
+    refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0)
 }
 
 /// Applies the limits to a request. A key of the v2 tree counts for the prefixes of its path.

@@ -45,6 +45,8 @@ pub(crate) const API_VERSION: &str = "3.7";
 const LEADER_KEY: &str = "hasleader";
 /// What a server says of a login while it asks nobody for a name.
 pub(crate) const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+/// The start of what a member says to a client that is blocked.
+const BLOCKED: &str = "quorate: an operator has blocked";
 /// What a server says of a token that it does not know or no longer takes.
 const TOKEN_IS_STALE: [&str; 2] = ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
 
@@ -153,10 +155,18 @@ impl Client {
         self.measure(&request)?;
         let mut refusal = None;
         let result = self.repeat(request, deadline, &mut refusal).await;
-        if let (Err(CallError { code: tonic::Code::DeadlineExceeded, .. }), Some(refusal), false) =
-            (&result, refusal, self.settings.is_quiet)
-        {
-            log_as_etcd(&self.route, "retrying of unary invoker failed", &refusal);
+        let Some(refusal) =
+            refusal.filter(|_| matches!(result, Err(CallError { code: tonic::Code::DeadlineExceeded, .. })))
+        else {
+            return result;
+        };
+
+        // A timeout would make the user look for a fault of the cluster.
+        if refusal.message.starts_with(BLOCKED) {
+            return Err(refusal);
+        }
+        if !self.settings.is_quiet {
+            log_as_etcd(&self.route, "retrying of unary invoker failed", &refusal.as_grpc());
         }
         result
     }
@@ -166,7 +176,7 @@ impl Client {
         &mut self,
         request: Request,
         deadline: Deadline,
-        refusal: &mut Option<String>,
+        refusal: &mut Option<CallError>,
     ) -> Result<Request::Reply, CallError> {
         let mut logged_in_again = false;
         loop {
@@ -190,7 +200,7 @@ impl Client {
             if Request::REPEAT == Repeat::Never || error.code != tonic::Code::Unavailable && !is_servers_time() {
                 return Err(error);
             }
-            *refusal = Some(error.as_grpc());
+            *refusal = Some(error);
             self.leave_endpoint();
             before(deadline, tokio::time::sleep(REPEAT_PAUSE)).await?;
         }
