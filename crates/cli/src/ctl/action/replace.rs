@@ -87,8 +87,8 @@ impl Replacement {
             }
             // A learner has no vote to hand on, and an address belongs to one member.
             (Some(old), None) if old.is_learner || self.has_its_urls(old) => {
-                self.remove().await?;
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+                self.remove().await?;
                 // It may be the one that was asked so far, and still answer for a moment: the next change is for the others.
                 while self.list_until_answered().await?.header.unwrap_or_default().member_id == self.id {
                     self.client.leave_endpoint();
@@ -183,8 +183,18 @@ impl Replacement {
     }
 
     async fn remove(&mut self) -> Result<(), Failure> {
-        let reply = change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await?;
-        let list = pb::MemberListResponse { header: reply.header, members: reply.members };
+        let list = match change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await {
+            Ok(reply) => pb::MemberListResponse { header: reply.header, members: reply.members },
+            // A member that is asked to remove itself can be cut off before it learns the outcome. The other members know it.
+            Err(error) if matches!(error.code, tonic::Code::DeadlineExceeded | tonic::Code::Unavailable) => {
+                let list = self.list_until_answered().await?;
+                if list.members.iter().any(|member| member.id == self.id) {
+                    return Err(error.into());
+                }
+                list
+            }
+            Err(error) => return Err(error.into()),
+        };
         self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
     }
 
