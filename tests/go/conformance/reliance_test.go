@@ -224,8 +224,9 @@ func TestDefragmentingShrinksTheDatabase(t *testing.T) {
 	pair.Both(t, func(t *testing.T, s *Side) {
 		const values = 480
 		var revision int64
+		// Every third value is replaced, so no file of ours is half dead, which would make it shrink by itself.
 		for i := range values {
-			reply, err := s.KV.Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "%d", i%(values*2/3)), Value: make([]byte, 64<<10)})
+			reply, err := s.KV.Put(t.Context(), &pb.PutRequest{Key: fmt.Appendf(nil, "%d", i*2/3), Value: make([]byte, 64<<10)})
 			Must(t, err)
 			revision = reply.Header.Revision
 		}
@@ -236,12 +237,19 @@ func TestDefragmentingShrinksTheDatabase(t *testing.T) {
 			Must(t, err)
 			return reply
 		}
-		before := status()
+		// etcd counts pages as free only after a later write.
+		var before *pb.StatusResponse
+		Eventually(t, ReadyLimit, "free space", func() error {
+			Must(t, only(s.KV.Put(t.Context(), &pb.PutRequest{Key: bytesOf("later")})))
+			if before = status(); before.DbSizeInUse*10 >= before.DbSize*8 {
+				return Wanted("a fifth of %v", before)
+			}
+			return nil
+		})
 		_, err = s.Maintenance.Defragment(t.Context(), &pb.DefragmentRequest{})
 		Must(t, err)
 		after := status()
-		s.Note("a third was free", fmt.Sprint(before.DbSizeInUse*10 < before.DbSize*8))
-		s.Note("little is", fmt.Sprint(after.DbSizeInUse*10 > after.DbSize*9))
+		s.Note("little is free", fmt.Sprint(after.DbSizeInUse*10 > after.DbSize*9))
 		s.Note("it shrank", fmt.Sprint(after.DbSize*10 < before.DbSize*8))
 	})
 }
