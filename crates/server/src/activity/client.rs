@@ -45,6 +45,8 @@ pub(crate) struct Client {
     /// The `User-Agent` of its first request.
     library: OnceLock<Box<str>>,
     state: Mutex<State>,
+    /// The rankings that this connection adds to.
+    tables: Arc<Mutex<Tables>>,
 }
 
 struct State {
@@ -55,26 +57,18 @@ struct State {
     unranked: Counts,
     /// The totals at the last two ticks, the older one first.
     marks: [(Instant, Counts); 2],
-    is_closed: bool,
     /// See [`BRIEF_CALLS`].
     is_brief: bool,
 }
 
 impl Client {
-    pub(super) fn new(id: u64, connection: &Opened, opened_unix_s: i64) -> Self {
+    pub(super) fn new(id: u64, connection: &Opened, opened_unix_s: i64, tables: Arc<Mutex<Tables>>) -> Self {
         // An IPv4 client of an IPv6 listener has a mapped address, which no operator would type.
         let socket = connection.address().and_then(|address| address.parse::<SocketAddr>().ok());
         let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
 
         let (none, now) = (Counts::default(), Instant::now());
-        let state = State {
-            user: None,
-            total: none,
-            unranked: none,
-            marks: [(now, none); 2],
-            is_closed: false,
-            is_brief: false,
-        };
+        let state = State { user: None, total: none, unranked: none, marks: [(now, none); 2], is_brief: false };
         Self {
             id,
             socket,
@@ -85,6 +79,7 @@ impl Client {
             opened_unix_s,
             library: OnceLock::new(),
             state: Mutex::new(state),
+            tables,
         }
     }
 
@@ -117,40 +112,36 @@ impl Client {
     }
 
     /// Adds counts. They usually reach the rankings at the next tick, so `tables` is rarely locked.
-    pub(super) fn count(&self, user: Option<&Arc<str>>, counts: &Counts, tables: &Mutex<Tables>) {
+    pub(crate) fn count(&self, user: Option<&Arc<str>>, counts: &Counts) {
         let mut state = self.state.lock();
         if user.is_some() && user != state.user.as_ref() {
             if state.user.is_some() {
-                self.rank(&mut state, tables);
+                self.rank(&mut state);
             }
             state.user = user.cloned();
         }
 
         add(&mut state.total, counts);
         add(&mut state.unranked, counts);
-        if state.is_closed {
-            self.rank(&mut state, tables);
-        }
     }
 
     /// Moves the new counts to the rankings. A `tick` also begins a new interval for the rates.
-    pub(super) fn flush(&self, tick: Option<Instant>, tables: &Mutex<Tables>) {
+    pub(super) fn flush(&self, tick: Option<Instant>) {
         let mut state = self.state.lock();
-        self.rank(&mut state, tables);
+        self.rank(&mut state);
         if let Some(now) = tick {
             state.marks = [state.marks[1], (now, state.total)];
         }
     }
 
-    /// Ranks the last counts. Calls that end after their connection are then ranked at once.
-    pub(super) fn close(&self, tables: &Mutex<Tables>) {
+    /// Ranks the counts so far. Calls that end after their connection are ranked together, when the last of them drops this record.
+    pub(super) fn close(&self) {
         let mut state = self.state.lock();
-        state.is_closed = true;
         state.is_brief = state.unranked == state.total && state.total.calls < BRIEF_CALLS;
-        self.rank(&mut state, tables);
+        self.rank(&mut state);
     }
 
-    fn rank(&self, state: &mut State, tables: &Mutex<Tables>) {
+    fn rank(&self, state: &mut State) {
         let counts = std::mem::take(&mut state.unranked);
         if counts == Counts::default() {
             return;
@@ -164,7 +155,7 @@ impl Client {
         };
         let client = format!("{address}\0{}\0{}", user.replace('\0', " "), self.library());
 
-        let mut tables = tables.lock();
+        let mut tables = self.tables.lock();
         add(&mut tables.total, &counts);
         tables.by(By::Users).add(user.as_bytes(), &counts);
         tables.by(By::Addresses).add(ip.as_bytes(), &counts);
@@ -200,5 +191,11 @@ impl Client {
             watchers: self.watchers.load(Relaxed),
             ..Connection::default()
         }
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.rank(&mut self.state.lock());
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct Activity {
     loads: Arc<Loads>,
     next_id: AtomicU64,
     /// The counts since the last tick.
-    shards: [Mutex<Tables>; SHARDS],
+    shards: [Arc<Mutex<Tables>>; SHARDS],
     windows: Mutex<Windows>,
     /// These three lists have the oldest entry first.
     closed: Mutex<VecDeque<Connection>>,
@@ -106,13 +106,13 @@ impl Activity {
     pub(crate) fn open(&self, connection: &Opened) {
         // The highest bit gives every id the same number of digits.
         let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
-        connection.attach(Client::new(id, connection, self.unix_s()));
+        connection.attach(Client::new(id, connection, self.unix_s(), self.shard().clone()));
     }
 
     /// Ends the record of a connection. A short visit that used no data is not listed, so that probes and tools do not displace clients.
     pub(crate) fn close(&self, connection: &Opened, reason: &str) {
         let Some(client) = Client::of(connection) else { return };
-        client.close(self.shard());
+        client.close();
 
         let described = client.describe(Instant::now());
         let is_long = described.total.is_some_and(|total| total.calls > SHORT_VISIT_CALLS);
@@ -121,11 +121,6 @@ impl Activity {
             let closed = Connection { closed_unix_s: self.unix_s(), close_reason, ..described };
             push(&mut self.closed.lock(), closed, CLOSED_MAX);
         }
-    }
-
-    /// Counts traffic of a connection.
-    pub(crate) fn count(&self, client: &Client, user: Option<&Arc<str>>, counts: &Counts) {
-        client.count(user, counts, self.shard());
     }
 
     /// Counts a call for its key, and for the prefixes of that key.
@@ -216,14 +211,14 @@ impl Activity {
         self.events.lock().iter().cloned().collect()
     }
 
-    fn shard(&self) -> &Mutex<Tables> {
+    fn shard(&self) -> &Arc<Mutex<Tables>> {
         &self.shards[own_number() % SHARDS]
     }
 
     /// Moves all counts to the windows.
     fn gather(&self, is_tick: bool) {
         let tick = is_tick.then(Instant::now);
-        self.connections().iter().filter_map(Client::of).for_each(|client| client.flush(tick, self.shard()));
+        self.connections().iter().filter_map(Client::of).for_each(|client| client.flush(tick));
 
         let mut windows = self.windows.lock();
         for shard in &self.shards {

@@ -118,7 +118,7 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     let bytes_out = response.body().size_hint().lower();
     turns::made(PAGE_FACTOR * bytes_out);
     if let Some(client) = Client::of(&connection) {
-        server.gate.activity.count(client, None, &Counts { calls: 1, bytes_in: 0, bytes_out, work: 1 });
+        client.count(None, &Counts { calls: 1, bytes_in: 0, bytes_out, work: 1 });
     }
     response
 }

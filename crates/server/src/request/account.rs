@@ -186,7 +186,7 @@ impl Request {
     /// Counts traffic for the connection.
     pub(crate) fn count(&self, counts: &Counts) {
         if let Some(client) = self.client() {
-            self.gate.activity.count(client, self.user(), counts);
+            client.count(self.user(), counts);
         }
     }
 

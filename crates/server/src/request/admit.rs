@@ -81,7 +81,7 @@ impl Authorized {
         if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
             // The first call may wait for a long time, and operators must see its user meanwhile.
             client.uses_data.store(true, Relaxed);
-            gate.activity.count(client, self.request.user(), &Counts::default());
+            client.count(self.request.user(), &Counts::default());
         }
 
         if gate.handle.reader().limits_mark() == 0 { self.unaudited(demand) } else { self.admit_limited(demand, act) }
