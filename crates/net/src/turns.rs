@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 /// The amount of work in one round, which takes less than a millisecond. Smaller rounds cost more than they help: each
 /// round ends with a poll of the sockets, and connections then read and write in smaller batches.
-const ROUND_BYTES: u64 = 2 << 20;
+const ROUND_BYTES: u64 = 1 << 20;
 
 /// Size from which work counts as large. Smaller work costs less than the fixed overhead of its call.
 pub const LARGE_BYTES: u64 = 16 << 10;

@@ -57,6 +57,9 @@ const REQUESTS_PER_CHUNK: usize = 256;
 /// Work to handle one request, in bytes of a reply that take as long to encode.
 const REQUEST_WORK: usize = 4 << 10;
 
+/// Work to take one event from the hub and to send it, in the same unit. It is far more than the bytes of a small event.
+const EVENT_WORK: u64 = 3 << 10;
+
 /// The watch id of responses that belong to no single watcher.
 const NO_WATCHER: i64 = -1;
 
@@ -540,6 +543,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         if events_sent == 0 {
             counts.watch_progress_seconds.observe(seconds);
         } else {
+            turns::made(EVENT_WORK * events_sent);
             counts.events_sent.add(events_sent);
             self.request.count(&Counts { work: events_sent, ..Counts::default() });
             counts.watch_send_seconds.observe(seconds);
