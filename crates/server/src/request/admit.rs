@@ -205,7 +205,8 @@ impl Gate {
 
             let now_unix_s = self.activity.unix_s();
             if self.handle.is_leader() && limits.iter().any(|limit| has_ended(limit.until_unix_s, now_unix_s)) {
-                // If this fails, the next round tries again.
+                // A change that carries only the time removes the limits that have ended by then. If the proposal fails, the next
+                // round tries again.
                 let change = Box::new(LimitChange { now_unix_s, ..LimitChange::default() });
                 let _ = self.handle.propose(Some(cluster_caller()), Operation::LimitChange(change)).await;
             }

@@ -1,7 +1,8 @@
-//! This member's side of the limits on requests and of the blocks. The limits themselves are replicated in the store.
+//! Enforces the operator's rate limits and blocks (bans of a user or an address) at this member. The store replicates their definitions.
 //!
-//! A rate delays calls, because etcd's clients do not retry a call that is refused for its rate. The calls that wait take turns by
-//! connection, so a modest client waits little even if it shares a limit with a flood. A call that gives up uses none of the rate.
+//! Calls above a rate limit are delayed and not refused, because etcd's clients would not retry them. Waiting calls take turns by
+//! connection, so a light client waits little even if it shares a limit with a flood. A call that is cancelled while it waits does not
+//! count against the rate.
 
 use super::fair_queue::FairQueue;
 use parking_lot::{Mutex, RwLock};

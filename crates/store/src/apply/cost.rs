@@ -32,7 +32,8 @@ pub const WORK_MAX: u64 = 512 << 20;
 const OPERATION_WORK: u64 = 1 << 10;
 /// The factor by which sorting a key or value costs more than visiting it.
 const SORT_FACTOR: u64 = 4;
-/// The factor for a put with `ignore_value`, which reads, verifies and writes the old value.
+/// A put with `ignore_value` costs this many times the work of reading the old record, because it reads, verifies and
+/// rewrites the value.
 const KEEP_FACTOR: u64 = 3;
 /// The most operations and comparisons that a transaction may have without needing an allowance.
 const PLAIN_OPERATIONS_MAX: usize = 512;

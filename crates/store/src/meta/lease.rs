@@ -119,7 +119,8 @@ impl Leases {
         self.by_id.remove(&id).map(|lease| lease.keys).ok_or(Error::LeaseNotFound)
     }
 
-    /// Moves a key from lease `old` to lease `new`, where 0 means no lease. Either lease may be missing.
+    /// Moves a key from lease `old` to lease `new`, where 0 means no lease. Either id may also name a lease that
+    /// does not exist.
     pub(crate) fn move_key(&mut self, key: &[u8], old: i64, new: i64) {
         if old == new {
             return;

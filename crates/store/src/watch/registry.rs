@@ -500,8 +500,8 @@ impl Registry {
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
-                // Put the watcher into the near queue however far behind it is. `line_up` could make it wait for the
-                // next shared scan, and would do so again each time the watcher fills its stream's queue.
+                // Put the watcher into the near queue however far behind it is. Calling `line_up` instead would be
+            // wrong: a watcher that is far behind could then wait for the next shared scan each time it fills its queue.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.wake_history_reader(stream_id);
             }
