@@ -69,8 +69,8 @@ pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
 }
 
-/// Returns the priority of a command. Writes of keys are ordinary. All other commands are vital, so they may use the
-/// reserved part of the table of waiting commands when writes have filled the rest.
+/// Returns the priority of a command. The table of waiting commands is bounded, and a part of it is reserved for
+/// `Vital` commands. Writes of keys are `Ordinary`, so a flood of them cannot lock out lease or admin commands.
 fn priority(operation: &Operation) -> Priority {
     match operation {
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
@@ -129,7 +129,7 @@ struct Inner {
 /// Requests that one client thread has collected and not yet posted to the node's mailbox.
 #[derive(Default)]
 struct Gathered {
-    /// Commands of the calls that were polled in the same round of the thread's scheduler.
+    /// Commands that calls on this thread have submitted since [`MemberHandle::run_gathering`] last posted a batch.
     commands: Mutex<Vec<Command>>,
     wake: Notify,
     /// Lease renewals and TTL queries.
@@ -160,7 +160,7 @@ struct Awaited<'a> {
     id: u64,
     answer: oneshot::Receiver<Result<Reply, CallError>>,
     is_answered: bool,
-    /// Traces the command's stages, if its call is sampled.
+    /// Records tracing spans for the command. It is `None` if the call is not traced.
     followed: Option<Box<FollowedCommand>>,
 }
 
@@ -199,11 +199,11 @@ impl MemberHandle {
         Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
-    /// Posts the commands that this client thread has collected to the node, once per scheduler round. Runs forever on
-    /// each client thread.
+    /// Posts the commands that this client thread has collected to the node, in batches. Runs forever on each client
+    /// thread.
     ///
-    /// The first command of a round wakes this task, which then runs after all tasks that were already runnable. So a
-    /// burst of calls locks the mailbox and wakes the node only once.
+    /// The first command of a batch wakes this task. Tokio first runs the tasks that were already runnable, and these
+    /// may add more commands. So a burst of calls locks the node's mailbox and wakes the node only once.
     pub async fn run_gathering(self) {
         let mut commands = Vec::new();
         loop {
@@ -242,8 +242,8 @@ impl MemberHandle {
 
     /// Fails callers whose deadline has passed. Runs forever.
     ///
-    /// A new caller does not have to wake this task. The task sleeps for at most one call timeout, and all calls have
-    /// that timeout. So a caller that arrives during the sleep reaches its deadline only after the sleep.
+    /// A new caller does not have to wake this task. Its deadline is one call timeout away, and the task never sleeps
+    /// longer than that.
     pub async fn run_expiry(self) {
         loop {
             let now_ms = self.inner.parts.clock.now_ms();
@@ -288,12 +288,13 @@ impl MemberHandle {
         self.inner.parts.status.term()
     }
 
-    /// Returns whether the store is known to have every acknowledged write, so that [`Self::read_barrier`] would return at once.
+    /// Returns whether [`Self::read_barrier`] would return at once. That is so only if this is the cluster's only
+    /// member, and its store has applied every acknowledged write.
     pub fn is_up_to_date(&self) -> bool {
         self.inner.parts.status.is_newest()
     }
 
-    /// Returns whether this member is a learner. Every call checks that, so this method takes no lock.
+    /// Returns whether this member is a learner. This method takes no lock, because it runs for every client request.
     pub fn is_learner(&self) -> bool {
         self.inner.parts.status.is_learner()
     }
@@ -321,7 +322,8 @@ impl MemberHandle {
     }
 
     /// Replicates a command that the member itself issues, and returns the outcome when this member has applied it. The
-    /// command is authorized as `caller`, which is `None` for internal commands of the cluster.
+    /// store checks the command against the permissions of `caller`. Internal commands that need no user, such as
+    /// setting the cluster version, pass `None`.
     pub fn propose(
         &self,
         caller: Option<Caller>,
@@ -342,7 +344,7 @@ impl MemberHandle {
         noted: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
-        // Submit the command outside the future, so that the future does not hold the command.
+        // Submit the command before the future is created. Capturing the command would make the future larger.
         let mut submitted = self.submit(connection, noted, command);
         async move {
             // Match by reference, because moving the value would make the future larger.
@@ -356,7 +358,7 @@ impl MemberHandle {
                 Err(error) => Err(error.clone()),
             };
 
-            // Only refusals are counted here. `Awaited::drop` counts the commands that got no outcome.
+            // Count a refused command as failed. `Awaited::drop` counts the commands that timed out or were abandoned.
             if matches!(outcome, Err(CallError::Refused(_))) {
                 self.inner.parts.metrics.counts.proposals_failed.increment();
             }
@@ -365,7 +367,7 @@ impl MemberHandle {
     }
 
     /// Registers the caller and queues its command for the node. Returns the guard through which the outcome arrives.
-    /// This is a separate function so that its local variables are not part of the call's future.
+    /// This is a separate function so that its local variables do not enlarge the future of [`Self::propose_noted`].
     fn submit(
         &self,
         connection: u32,
@@ -379,9 +381,9 @@ impl MemberHandle {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // Below level 3, the cluster may have members of an older release, which know neither the allowance (the
-        // command's cost limit) nor the author. Such a member would apply a command that the others refuse as too
-        // costly, and would store no author. Remove both fields, so that all members reach the same state.
+        // Below feature level 3, some members may run an older release. That release ignores `allowance` (the command's
+        // cost limit) and `author` (who made the write). It would apply a command that newer members refuse as too
+        // costly, and would store no author. Clear both fields, so that all members reach the same state.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
             command.author.clear();
@@ -409,7 +411,8 @@ impl MemberHandle {
         Ok(Awaited { handle: parts, id, answer, is_answered: false, followed })
     }
 
-    /// Returns how long the command `id` spent in each stage. `started` is the start of its call.
+    /// Returns how long the command `id` spent in the queue, in replication and in being applied. `started` is the time
+    /// at which its call began.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
         self.inner.parts.waiting.timeline().stages(id, started)
     }
@@ -440,7 +443,8 @@ impl MemberHandle {
         confirmed
     }
 
-    /// Registers a read, and asks the node for a read index unless the read joins a group that has already asked.
+    /// Registers a read, and posts a request for a read index to the node. If an earlier read's request is still in the
+    /// node's mailbox, this read shares that request instead.
     fn ask_to_read(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
         let parts = &self.inner.parts;
         let (ticket, answer) = parts.waiting.enter_read(self.deadline_ms())?;
@@ -506,7 +510,7 @@ impl MemberHandle {
         self.ask_store(StoreWork::Moment).await
     }
 
-    /// Reclaims the disk space of all dead records on this member, and returns when that is done.
+    /// Reclaims the disk space of all records that this member's store has discarded, and returns when that is done.
     pub async fn defragment(&self) -> Result<(), CallError> {
         self.ask_store(StoreWork::Defragment).await
     }
@@ -525,8 +529,8 @@ impl MemberHandle {
         let deadline_ms = self.deadline_ms();
         let mut pause = COMPACTION_POLL_MIN;
         while self.reader().pruned_revision() < revision {
-            // A large compaction may take longer than the call timeout. So the deadline applies only to a damaged
-            // store, which may never finish.
+            // A large compaction may take longer than the call timeout, so a healthy store gets unlimited time. The
+            // deadline applies only if the store is damaged, because its compaction may never finish.
             let is_damaged = self.reader().is_quarantined() || self.reader().corrupt_reason().is_some();
             if is_damaged && self.inner.parts.clock.now_ms() >= deadline_ms {
                 return Err(CallError::TimedOut);

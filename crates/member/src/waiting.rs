@@ -26,15 +26,15 @@ use tokio::sync::{Notify, oneshot};
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum total size of the commands that wait at one member, in bytes.
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
-/// Maximum number of reads and lease requests that wait at one member. This bound needs no fair share for each
-/// connection: every such request belongs to a call, and the smaller limit on open calls in `quorate_net::load` is
-/// already shared fairly.
+/// Maximum number of reads and lease requests that wait at one member. There is no limit per connection here. Each such
+/// request belongs to an open call, and `quorate_net::load` already keeps one connection from opening too many.
 pub(crate) const READS_MAX: usize = 524_288;
 
-/// Maximum capacity, in elements, that the list of deliveries keeps between batches.
+/// After a batch of results is delivered, its buffer shrinks to this many elements, to free the memory of a burst.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
-/// A multiplicative (Fibonacci) hasher. Ids and tickets are sequential, so the hash only has to spread them.
+/// A cheap multiplicative (Fibonacci) hasher for command ids and tickets. These keys come from counters, not from
+/// clients, so the hash needs no protection against deliberate collisions.
 #[derive(Default)]
 pub(crate) struct CountingHasher(u64);
 
@@ -109,7 +109,8 @@ impl Default for CommandRoom {
 }
 
 impl CommandRoom {
-    /// Reserves room for a command. Returns false if that would exceed the connection's share.
+    /// Reserves room for a command. Returns false if the connection would then exceed its fair share of
+    /// [`COMMANDS_MAX`] or [`COMMAND_BYTES_MAX`].
     fn take(&mut self, connection: u32, priority: Priority, bytes: usize) -> bool {
         if !self.counts.take(connection, 1, priority) {
             return false;
@@ -127,7 +128,7 @@ impl CommandRoom {
     }
 }
 
-/// Reads that share one ticket, and so one request for a read index.
+/// Linearizable reads that share one request for a read index. A number, the ticket, identifies that request.
 struct ReadGroup {
     answers: Vec<Awaiting<ReadAnswer>>,
     deadline_ms: u64,
@@ -211,7 +212,7 @@ impl Waiting {
         &self.followed
     }
 
-    /// Returns the record of when this member's commands reached each stage.
+    /// Returns the times at which the node picked up this member's recent commands and the store applied them.
     pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
@@ -305,8 +306,9 @@ impl Waiting {
         ready.shrink_to(KEPT_CAPACITY_MAX);
     }
 
-    /// Registers a linearizable read. Returns a ticket, which the caller must post to the node, and a receiver that
-    /// resolves when the read may run. The ticket is `None` if the read joins a group whose first caller posts it.
+    /// Registers a linearizable read. Returns a ticket, and a receiver that resolves when the read may run. The caller
+    /// must post the ticket to the node to request a read index. The ticket is `None` if the read shares the request of
+    /// an earlier read, so that there is nothing to post.
     pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
@@ -324,8 +326,9 @@ impl Waiting {
         Ok((Some(ticket), receiver))
     }
 
-    /// Stops further reads from joining a group. It is called when the node takes the group's ticket to request a read
-    /// index. That index could miss a write that is acknowledged before a later read begins.
+    /// Stops further reads from joining the group of `ticket`. The node thread calls this just before it requests the
+    /// group's read index. A read that begins later must not use that index: a write could be acknowledged between the
+    /// request and the read, and the read would miss it.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {
@@ -403,7 +406,7 @@ impl Waiting {
             for ticket in tickets {
                 reads.take_group(ticket, &mut late);
             }
-            // The caller treats a dropped sender as a timeout.
+            // Removing a lease waiter closes its channel, which `MemberHandle::ask_lease` reports as a timeout.
             reads.leases.retain(|_, waiter| !is_late(waiter.deadline_ms));
         }
         for caller in late {

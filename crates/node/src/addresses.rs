@@ -42,9 +42,9 @@ impl<A: Clone + PartialEq> Addresses<A> {
             advertised.into_iter().take(ADVERTISED_MAX).filter(|address| !self.table.contains(address)).collect();
     }
 
-    /// Returns all addresses in the order in which to try them. `failures` counts consecutive failed attempts. Each
-    /// failure rotates the list by one. Otherwise an unrelated process that accepts connections at the first address
-    /// would keep the other addresses from being tried.
+    /// Returns all addresses in the order in which to try them. `failures` counts consecutive failed attempts, and each
+    /// failure rotates the list by one. Without the rotation, an unrelated process that accepts connections at the
+    /// first address would get every attempt, and the peer would never be reached.
     pub fn in_order(&self, failures: usize) -> Vec<A> {
         let mut all: Vec<A> = self.table.iter().chain(&self.advertised).cloned().collect();
         if !all.is_empty() {

@@ -1,8 +1,8 @@
 //! The inputs and effects of a [`crate::Node`].
 //!
 //! A node never blocks. Its driver passes in an [`Input`] with the current time, collects the resulting [`Effect`]s,
-//! carries them out, and reports the results as further inputs. The server drives a node with threads, and the
-//! simulator drives it turn by turn.
+//! carries them out, and reports the results as further inputs. The driver is either the server, which uses real
+//! threads, or the single-threaded simulator.
 
 use bytes::Bytes;
 use quorate_proto::quoratepb::{
@@ -33,7 +33,8 @@ pub struct NodeConfig {
     /// Maximum number of waiting linearizable reads, and separately of waiting lease requests. Further ones are
     /// refused.
     pub reads_max: usize,
-    /// How long a command waits for a leader before it is refused, ms.
+    /// How long a command, read or lease request may wait in the node before it is refused, for example because there
+    /// is no leader, ms.
     pub waiting_ms_max: u64,
     /// Seed for the random election jitter.
     pub seed: u64,
@@ -45,8 +46,8 @@ pub struct NodeConfig {
     /// A number that grows with every start of the process ([`crate::wal::Wal::next_incarnation`]). It distinguishes the
     /// commands that this process forwards from those of earlier processes.
     pub incarnation: u64,
-    /// A random id of this process. Unlike the incarnation, it also differs between processes that start from copies of
-    /// the same folder.
+    /// A random id of this process. Two processes that start from copies of the same data folder have the same
+    /// `incarnation`, but they differ in this id.
     pub process: u64,
 }
 
@@ -96,7 +97,7 @@ pub enum Input {
     GivenUp(Vec<u64>),
     /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
-        /// The caller's ticket.
+        /// A number that identifies the request. The node's answer repeats it.
         ticket: u64,
     },
     /// Local callers renew leases or ask for their remaining time. The node answers with [`Effect::LeaseReplies`] or
@@ -106,13 +107,13 @@ pub enum Input {
     TimeOfDay {
         /// Nanoseconds since 1970.
         unix_ns: i64,
-        /// When the wall clock was read, on the steady clock that times the inputs.
+        /// When the wall clock was read, in ms on the monotonic clock whose time the driver passes with each input.
         at_ms: u64,
         /// When the next key of the v2 API expires, in ns since 1970, or `None` if no such key has a TTL.
         v2_deadline_ns: Option<i64>,
     },
-    /// The store has applied a command that carries the time by which keys of the v2 API expire. The value is that
-    /// time, in ns since 1970.
+    /// The store has applied a command that carries the leader's reading of the v2 clock, in ns since 1970. Keys of the
+    /// v2 API expire by that clock, not by each member's wall clock.
     V2Time(i64),
     /// The store has reached this feature level.
     FeatureLevel(FeatureLevel),
@@ -171,8 +172,9 @@ pub enum Input {
     SnapshotInstalled {
         /// The position of the snapshot.
         point: SnapshotPoint,
-        /// The leases in the snapshot. Each has the sequence number of its grant or latest logged renewal (`renewals`).
-        /// The node needs it to expire the lease, because the store ignores an expiry command with a different number.
+        /// The leases in the snapshot. The field `renewals` of each is the sequence number of its grant or latest
+        /// logged renewal. The node copies that number into the command that expires the lease. The store ignores that
+        /// command if the number has changed since, so a lease that was just renewed survives.
         leases: Vec<LeaseRecord>,
         /// The members in the snapshot.
         members: Membership,
@@ -180,8 +182,9 @@ pub enum Input {
     /// The store is unreadable or differs from the majority's, and must be replaced. If the cluster has other members,
     /// the store applies no entries until then (see [`crate::apply`]).
     StoreBroken,
-    /// The current list of broken records, which the node should fetch from other members. An empty list means that all
-    /// records are intact. The driver reports the list again after each [`Effect::RepairRecords`].
+    /// The current list of broken records (those with a wrong checksum), which the node should fetch from other
+    /// members. An empty list means that none needs repair. The driver reports the list again after each
+    /// [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
     /// Reports whether the applied state has a CORRUPT alarm for this member. The driver also reports this at start-up.
     OwnAlarm {
@@ -231,8 +234,8 @@ pub enum Effect {
     /// Replace the store with the snapshot that arrived, then report [`Input::SnapshotInstalled`]. A later
     /// [`Effect::Apply`] may have entries that the snapshot already contains; the store skips them.
     InstallSnapshot(SnapshotPoint),
-    /// Read records for another member and send them in a [`quorate_proto::quoratepb::RecordsReply`]. The reply may be
-    /// lost.
+    /// Read the stored records that another member needs to repair its own copies, and send them in a
+    /// [`quorate_proto::quoratepb::RecordsReply`]. The reply may be lost.
     SendRecords {
         /// The member that requested the records.
         to: u64,
@@ -248,7 +251,7 @@ pub enum Effect {
     },
     /// No other member could supply the broken records, so the whole store must be replaced.
     RecordsLost,
-    /// Log segments that have no entry after this index may be recycled.
+    /// The log is not needed up to `up_to`. Log segments that contain no later entry may be recycled.
     TruncateLog {
         /// Index of the last entry that may be dropped.
         up_to: u64,
@@ -352,8 +355,8 @@ pub enum Payload {
     Commands(Bytes),
     /// A membership change.
     Members {
-        /// The configuration after this entry, or the reason why the change was refused. Every member reaches the same
-        /// verdict.
+        /// The voters and learners after this entry, or the reason why the change was refused. Each member checks the
+        /// change when it is committed, and all get the same result.
         verdict: Result<ConfState, Error>,
         /// The encoded `Command` that requested the change. It is empty for the entry that leaves a joint
         /// configuration.
@@ -381,6 +384,6 @@ pub struct NodeStatus {
     pub commit: u64,
     /// The last index in the log.
     pub last_index: u64,
-    /// How often this member has seen a different leader since it started.
+    /// Number of leader changes that this member has seen since it started. The first leader counts as a change.
     pub leader_changes: u64,
 }

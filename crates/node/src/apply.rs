@@ -2,8 +2,8 @@
 //! them.
 //!
 //! [`ApplyLoop`] owns the store. It takes a [`Task`], answers with a [`Step`] for its driver, and reports results as
-//! [`News`]. The driver is the apply thread in a server, and a simulated turn in the simulator. The driver transfers
-//! snapshots and writes checkpoints, and the node asks other members for repairs.
+//! [`News`]. The driver is the code that calls the loop: the apply thread of a server, or the simulator. The driver
+//! transfers snapshots and writes checkpoints, and the node asks other members for repairs.
 //!
 //! Tasks run in the order in which they arrive, unless the store is damaged:
 //!
@@ -27,8 +27,9 @@ use quorate_store::store::Store;
 use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
-/// Maximum number of tasks that may wait for a broken record. Beyond it, the store goes into quarantine. Waiting tasks
-/// cost little, because they share their entries with the log in memory.
+/// Maximum number of tasks that may queue up while an entry waits for the repair of a broken record. If more arrive,
+/// the loop gives up on the repair and quarantines the store, so that it is replaced as a whole. The limit can be high,
+/// because queued tasks share the data of their entries with the log in memory.
 const POSTPONED_MAX: usize = 100_000;
 
 /// A unit of work on the store. `W` is the type of the work that the driver defines itself.
@@ -55,9 +56,9 @@ pub enum Task<W> {
     RecordsRepaired,
     /// No other member has the records that are broken here.
     RecordsLost,
-    /// Driver work that runs after all earlier tasks. It is dropped while the store is in quarantine.
+    /// Work that the driver defines. It runs after all earlier tasks, and is dropped if the store is in quarantine.
     InTurn(W),
-    /// Driver work that runs at once, even while the loop is stalled or the store is in quarantine.
+    /// Work that the driver defines. It runs at once, even if the loop is stalled or the store is in quarantine.
     AtOnce(W),
 }
 
@@ -118,8 +119,8 @@ pub enum News {
     /// The data of the member with this id differs from the majority's. The id is 0 if the members differ and no
     /// majority of them has the same data.
     Differs(u64),
-    /// The store is in quarantine, and no other member can replace it. Only an operator may decide to serve its data
-    /// anyway.
+    /// The store is in quarantine, and no other member can supply a replacement. The process must stop. An operator can
+    /// then restore a backup, or keep the readable data with `--force-new-cluster`.
     NoRepairSource,
     /// The entries that arrived during the quarantine exceed their memory limit. The process must restart, and then
     /// reads them again from its write-ahead log.
@@ -152,12 +153,12 @@ pub struct ApplyLoop<W> {
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// A problem that stops further entries from being applied. [`Self::conclude`] turns it into a stall or a
-    /// quarantine.
+    /// The reason why no further entry may be applied: the store is damaged, or differs from the majority's.
+    /// [`Self::conclude`] takes it, and either stalls the loop or quarantines the store.
     doubt: Option<String>,
     /// Whether the first of `entries` waits for a broken record.
     is_stalled: bool,
-    /// Tasks that wait for the stall to end.
+    /// Tasks that arrived while `is_stalled` was set, and have not run yet.
     postponed: VecDeque<Task<W>>,
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
     /// quarantine.
@@ -206,11 +207,12 @@ impl<W> ApplyLoop<W> {
         std::mem::take(&mut self.news)
     }
 
-    /// Reports the initial state of the store. The driver must call this before it applies any entry.
+    /// Tells the node whether the store is broken at start-up, and whether it holds a CORRUPT alarm for this member.
+    /// The driver must call this before it applies any entry.
     ///
-    /// The store may contain a CORRUPT alarm for this member from before the restart. That does not mean that it is
-    /// still damaged: a quarantined store is never checkpointed, so it cannot have saved the alarm, but the store that
-    /// replaced it can. The node clears the alarm unless this function reports the store as broken.
+    /// The alarm alone does not prove damage. Alarms are replicated, so a healthy store that replaced this member's
+    /// damaged store before the restart may contain it. The node clears the alarm unless this function also reports the
+    /// store as broken.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -223,8 +225,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Returns the next postponed task, unless the loop is stalled. The driver must run these tasks before it takes new
-    /// ones.
+    /// Returns the next task that was postponed while an entry waited for a broken record, or `None` if the entry still
+    /// waits. The driver must run all postponed tasks before it takes new ones.
     pub fn next_postponed(&mut self) -> Option<Task<W>> {
         if self.is_stalled { None } else { self.postponed.pop_front() }
     }
@@ -394,8 +396,8 @@ impl<W> ApplyLoop<W> {
         if repaired.left == 0 { self.records_repaired() } else { None }
     }
 
-    /// Resumes a stalled entry once all live records are readable. Compaction replaces the damaged files in the
-    /// background.
+    /// Handles the end of a repair, when every record that is still needed is readable. Tells compaction to rewrite the
+    /// damaged files in the background, and resumes the entry that waited for the repair, if there is one.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
         self.store.renew();

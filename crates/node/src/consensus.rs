@@ -42,7 +42,7 @@ use std::collections::VecDeque;
 const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of the committed entries in one round, in bytes. A single entry may be larger.
+/// Maximum total size of the committed entries in one [`Round`], in bytes. A larger entry is delivered alone.
 const COMMITTED_BYTES_MAX: u64 = 8 << 20;
 
 /// The settings and the recovered state from which [`Consensus`] starts.
@@ -77,7 +77,8 @@ pub(crate) struct Round {
     /// A snapshot that the store must install before anything else in this round is written.
     pub(crate) snapshot: Option<SnapshotPoint>,
     pub(crate) committed: Vec<CommittedEntry>,
-    /// The context and the confirmed index of each read-index round that has completed.
+    /// The read-index requests that have completed. Each pair holds the context (the bytes that identify the request)
+    /// and the confirmed index.
     pub(crate) reads: Vec<(Bytes, u64)>,
 }
 
@@ -106,7 +107,8 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
     }
 }
 
-/// Builds a membership change entry as a leader would write it. Without a `step`, the entry ends a joint configuration.
+/// Builds a log entry for the membership change `step`, in the form in which a leader would write it. If `step` is
+/// `None`, the entry is the empty change that makes Raft leave a joint configuration.
 pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, context: Bytes) -> LogEntry {
     let changes = step.into_iter().collect();
     let data = convert::MembersEntry { transition: 0, changes, context }.encode_to_vec().into();
@@ -180,9 +182,9 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let mut raw = RawNode::new(&config, log, &logger).expect("the configuration is within raft's bounds");
         if joins {
-            // The founding voters appear in no log entry, so a joining member can learn of them only from a snapshot.
-            // This field makes Raft answer every append with a snapshot request. Its value is the lowest acceptable
-            // snapshot index, so 1 accepts any snapshot.
+            // The cluster's initial voters appear in no log entry, so a joining member can learn of them only from a
+            // snapshot. Setting `pending_request_snapshot` makes Raft answer every append with a snapshot request. The
+            // value is the lowest acceptable snapshot index, so 1 accepts any snapshot.
             raw.raft.pending_request_snapshot = 1;
         }
 
@@ -209,8 +211,9 @@ impl Consensus {
         }
         let mut message = message_to_raft(message)?;
 
-        // The leader caps a heartbeat's commit index at the last entry that the receiver has acknowledged. If that
-        // index is beyond the end of our log, this member has lost acknowledged entries, and Raft would panic.
+        // The leader caps a heartbeat's commit index at the last entry that the receiver has acknowledged. So if that
+        // index is beyond the end of our log, this member has lost acknowledged entries. Report a fault instead of
+        // passing the heartbeat to Raft, which would panic.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgHeartbeat
             && message.term >= raft.term
@@ -219,9 +222,9 @@ impl Consensus {
             return Some(LogFault::TooShort { acknowledged: message.commit });
         }
 
-        // A leader has every committed entry. So if the append's previous entry (`index`, `log_term`) is committed
-        // here, its term must match ours. Raft does not check this: it would only answer each such append with its own
-        // commit index, and the mismatch would go unnoticed.
+        // An append names the entry that precedes its own entries, by `index` and `log_term`. If we have committed that
+        // index, the terms must match, because a leader has every committed entry. Raft does not check this: it only
+        // replies with our commit index, so the mismatch would go unnoticed.
         if message.msg_type == MessageType::MsgAppend && message.term >= raft.term && message.index <= self.commit() {
             let own_term = raft.raft_log.term(message.index).unwrap_or(0);
             if own_term != 0 && own_term != message.log_term {
@@ -233,17 +236,18 @@ impl Consensus {
             return None;
         }
 
-        // Drop an acknowledgement for an index beyond the end of our log. Raft would believe that the follower has the
-        // entries that we append up to that index later, and could commit them without a real quorum.
+        // Drop an acknowledgement for an index beyond the end of our log. Otherwise Raft would record that the follower
+        // has everything up to that index. Entries that we append later would then count as replicated to that
+        // follower, and could be committed without a real quorum.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgAppendResponse
             && !message.reject
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // This is a fault only if we are the leader. A leader sends entries before it syncs them, so it can lose
-            // them in a crash. It then restarts as a follower in the same term, and may still get their
-            // acknowledgements.
+            // Report a fault only if we are the leader. A former leader can get such an acknowledgement legitimately:
+            // it sent entries before it synced them, lost them in a crash, and restarted as a follower in the same
+            // term.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -251,10 +255,13 @@ impl Consensus {
             self.repeats.forget(from);
         }
 
-        // Raft matches heartbeat replies to a read-index request by the request's context, and confirms all requests
-        // queued before it as well. If a duplicate request arrived after the original had completed, a late reply for
-        // the original would count for the duplicate. It would then confirm reads that began after that reply was sent.
-        // So the leader appends a counter that makes each context unique, and strips it again in `next_round`.
+        // Make the context (the id) of each forwarded read-index request unique by appending a counter. `next_round`
+        // strips the counter from the reply.
+        //
+        // Raft confirms a request when a quorum of heartbeat replies echoes its context, and then also confirms all
+        // requests queued before it. Without the counter, a duplicate of a completed request could be confirmed by late
+        // replies to the original. Reads queued before the duplicate would then be confirmed by replies that are older
+        // than those reads, and could return stale data.
         if message.msg_type == MessageType::MsgReadIndex {
             if !self.is_leader() {
                 return None;
@@ -332,9 +339,9 @@ impl Consensus {
         }
     }
 
-    /// Tells Raft that all entries handed to the apply loop are applied, although a broken store applies nothing until
-    /// it is replaced. Raft does not let a member campaign while a committed membership change is unapplied. That could
-    /// block every election, because this member may be the only one that has the newest entries.
+    /// Pretends to Raft that all entries handed to the apply loop are applied. The node calls this while its store is
+    /// broken and applies nothing. Otherwise an unapplied membership change would make Raft refuse to campaign. If only
+    /// this member has the newest entries, no other member could win an election either.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }
@@ -351,7 +358,8 @@ impl Consensus {
 
     pub(crate) fn offer_snapshot(&mut self, point: SnapshotPoint) {
         self.raw.mut_store().offer_snapshot(point);
-        // Send heartbeats at once: each reply makes Raft retry sending what that follower lacks.
+        // Raft sends the snapshot to a waiting follower when that follower next answers a heartbeat. Send heartbeats at
+        // once, so that the follower does not wait for the next tick.
         self.raw.ping();
     }
 
@@ -382,8 +390,9 @@ impl Consensus {
         let pause_ticks = self.raw.raft.election_timeout();
         round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
-            // Raft wants these messages held back until the round is durable. Heartbeat replies and read-index requests
-            // promise nothing about the disk, so send them at once. Reads then do not wait for an fsync.
+            // Raft asks us to hold these messages until this round's log write is durable. Heartbeat replies and
+            // read-index requests promise nothing about the disk, so we send those two kinds at once. Linearizable
+            // reads then do not wait for an fsync.
             let is_immediate =
                 matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
             message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });
@@ -396,7 +405,7 @@ impl Consensus {
         });
         round.reads = ready.take_read_states().into_iter().map(|read| (read.request_ctx.into(), read.index)).collect();
 
-        // Bring the log in memory up to date. The disk follows asynchronously.
+        // Update the log in memory. The node writes the same changes to disk later, from the returned `Round`.
         if !ready.snapshot().is_empty() {
             let point = snapshot_from_raft(ready.snapshot());
             self.raw.mut_store().reset(point.index, point.term);

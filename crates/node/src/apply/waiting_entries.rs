@@ -5,7 +5,8 @@
 use crate::api::{CommittedEntry, Payload};
 use std::collections::VecDeque;
 
-/// Maximum total size of the held entries, in bytes. They share their data with the log in memory.
+/// Maximum total size of the entries that wait for a replacement store, in bytes. The entries are not copies: they
+/// share their buffers with the log in memory.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
 /// The held entries, in log order.
