@@ -31,19 +31,20 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-/// The work that a reader does in one turn, that is, without releasing the lock. Work is counted in bytes processed
-/// (see [`crate::apply::cost`]), and this amount takes about a quarter of a millisecond.
+/// The amount of work after which a reader releases the state's lock, so that the writer can get it. The time between
+/// two releases is a *turn*. Work estimates CPU time, and its unit is the time to process one byte (see
+/// [`crate::apply::cost`]). This amount takes about a quarter of a millisecond.
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
-/// The fixed work of reading a record, in addition to its length.
+/// The estimated cost of reading a record, apart from the cost of its bytes. The unit is that of [`TURN_WORK`].
 pub(crate) const READ_WORK: u64 = 4 << 10;
 
-/// Returns the work of visiting a key in the index.
+/// Returns the estimated cost of visiting a key in the index, in the unit of [`TURN_WORK`].
 pub(crate) fn key_work(key: &[u8]) -> u64 {
     128 + key.len() as u64
 }
 
-/// Returns the work of reading a version's record.
+/// Returns the estimated cost of reading a version's record, in the unit of [`TURN_WORK`].
 pub(crate) fn read_work(version: &Version) -> u64 {
     READ_WORK + u64::from(version.location.length)
 }
@@ -75,7 +76,7 @@ pub(crate) struct State {
     pub(crate) alarms: BTreeSet<Alarm>,
     /// The subset of `alarms` that the cluster raised itself, without a client's request.
     pub(crate) own_alarms: BTreeSet<Alarm>,
-    /// The latest round in which members compare their digests.
+    /// The latest consistency check, in which each member reports its `digest` for the same Raft log entry.
     pub(crate) digest_round: Round,
     /// Pairs of a wall-clock time and the store's revision at that time.
     pub(crate) times: Times,
@@ -95,12 +96,13 @@ pub(crate) struct State {
     pub(crate) auth: Arc<AuthView>,
     /// etcd's v2 keys.
     pub(crate) v2: v2::Tree,
-    /// Running digest of all changes.
+    /// A running hash of all applied changes. Members compare it to detect that their data differs.
     pub(crate) digest: u64,
-    /// See [`crate::reader::StoreReader::seed`].
+    /// The fingerprint of the data that a restore or an import gave the cluster. See
+    /// [`crate::reader::StoreReader::seed`] for its special values.
     pub(crate) seed: u64,
-    /// The revision of the empty record that etcd's `--bump-revision` left, or 0 if there is no such record. It is at
-    /// or below the compact revision.
+    /// etcd's `snapshot restore --bump-revision` raises the revision by writing an empty record, which HashKV must
+    /// include. This field holds that record's revision, or 0 if there is none. It is at or below the compact revision.
     pub(crate) bump_marker: i64,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
@@ -113,8 +115,8 @@ pub(crate) struct Core {
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
-    /// Whether a broken record was found or the store is quarantined. The member must repair or replace the store, or
-    /// stop.
+    /// Whether a record could not be read (for example because of a wrong checksum) or `quarantined` is set. The member
+    /// must then repair the record, replace its store with another member's, or stop.
     pub(crate) corrupt: AtomicBool,
     /// The error text of the first failure that set `corrupt`.
     pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
@@ -124,16 +126,18 @@ pub(crate) struct Core {
     pub(crate) installs: AtomicU64,
     /// Whether the state is untrusted, so that no data may be served to clients.
     pub(crate) quarantined: AtomicBool,
-    /// The hashes that recent compactions computed.
+    /// The HashKV results that recent compactions computed, so that members can be compared at those revisions.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
-    /// The revision of the latest compaction whose unreachable versions have all been removed from the index.
+    /// A compaction removes old versions from the key index in steps. This is the revision of the latest compaction
+    /// that has finished doing so.
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
     /// The auth revision shifted left by one bit, with the lowest bit set if auth is enabled. Every request reads both
     /// values, and one atomic provides them without a lock.
     pub(crate) auth_mark: AtomicU64,
-    /// See [`crate::reader::StoreReader::limits_mark`].
+    /// A number that changes whenever `State::limits` changes, and is 0 while there are no limits. Readers use it to
+    /// notice a change without taking the state's lock.
     pub(crate) limits_mark: AtomicU64,
     /// The watchers of the v2 tree. Its lock is taken after that of `state`, never before.
     pub(crate) v2_hub: v2::Hub,
@@ -155,7 +159,8 @@ pub(crate) struct Counters {
     pub(crate) leases_expired: AtomicU64,
     pub(crate) disk_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
-    /// Whether a member is short of space ([`crate::meta::quota::SHORTAGE`]).
+    /// Whether any member's store has reached the quota, that is, whether a [`crate::meta::quota::SHORTAGE`] alarm is
+    /// active.
     pub(crate) is_short: AtomicBool,
     /// Size of all users and roles, in bytes.
     pub(crate) auth_bytes: AtomicU64,
@@ -277,8 +282,9 @@ impl State {
         }
     }
 
-    /// Visits the keys of a range that exist at `revision`, for at most one turn (`TURN_WORK`). Adds the work of every
-    /// scanned key to `work`. Returns the key at which the next turn begins, or `None` if the walk has ended.
+    /// Visits the keys of a range that exist at `revision`, and adds the estimated cost of every scanned key to `work`.
+    /// Stops once `work` has grown by `TURN_WORK`, so that the caller can release the state's lock. Returns the key at
+    /// which the next call must continue, or `None` if the range is finished or `visit` ended the walk.
     pub(crate) fn walk_turn(
         &self,
         range: &KeyRange,
@@ -299,8 +305,8 @@ impl State {
         resume
     }
 
-    /// Computes the current usage of each limit in `limits.0[first..]` that bounds the keys or bytes under a prefix.
-    /// The usage of these limits must be 0 before the call.
+    /// Operators can limit the number of keys or bytes under a prefix. For each such limit in `limits.0[first..]`,
+    /// counts the existing keys or bytes and adds them to its `used` field, which must be 0 before the call.
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
@@ -345,8 +351,9 @@ impl State {
         self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
     }
 
-    /// Returns a summary of the state after the last completely applied entry. A reader can get the lock in the middle
-    /// of a long entry, and then gets the summary that was saved before that entry.
+    /// Returns the revision, digest and other summary values as of the last completely applied Raft log entry. The
+    /// writer releases the lock in the middle of a long entry. A reader that calls at that moment gets the values that
+    /// were saved in `entry_begun` before that entry.
     pub(crate) fn boundary(&self) -> Boundary {
         self.entry_begun.unwrap_or_else(|| {
             let others = [self.leases.count(), self.leases.len() as u64, self.compact_revision as u64];

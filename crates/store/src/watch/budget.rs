@@ -4,11 +4,11 @@
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Limit on the events that watchers may reserve between taking and releasing the hub's lock. Queueing this many events
-/// takes about 0.1 s.
+/// Limit on the events that are offered to watchers while the hub's lock is held once. An event counts once for each
+/// watcher. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
-/// A stream's queue is stale, and is dropped, if the hub has added more than this many bytes to the queues of all
-/// streams since the stream last took from its own. This bounds the memory that stalled clients hold.
+/// Bounds the memory that stalled clients hold. A client counts as stalled if it takes nothing from its stream's queue
+/// while the hub adds more than this many bytes to all queues together. The hub then drops that *stale* queue.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
 /// The hub checks for stale queues each time this many bytes have been queued.
 const CHECK_BYTES: u64 = 16 << 20;
@@ -20,10 +20,11 @@ pub(super) struct RevisionSize {
     pub(super) bytes: usize,
 }
 
-/// The current use of the two limits.
+/// Counters for two limits that all streams share: the events offered to watchers while the hub's lock is held
+/// (`PROMISED_MAX`), and the memory of queued events (`QUEUED_BYTES_MAX`).
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Number of events that watchers have reserved since the hub's lock was taken.
+    /// Number of events that were passed to [`Self::promise`] since the hub's lock was taken.
     promised: usize,
     /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,
@@ -36,8 +37,9 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Reserves `events` events for a watcher. Returns false if the earlier reservations since the hub's lock was taken
-    /// have already reached `PROMISED_MAX`. So the first reservation succeeds, however large it is.
+    /// Counts `events` events that are about to be offered to one watcher, and returns whether that is allowed. It is
+    /// allowed if fewer than `PROMISED_MAX` events were counted before this call since the hub's lock was taken. So the
+    /// first watcher gets its revision, however large that is.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;

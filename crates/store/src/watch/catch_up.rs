@@ -32,16 +32,18 @@ use std::sync::atomic::Ordering::Acquire;
 
 /// Limit on the bytes of history that are read at a time for one watcher of a single key.
 const KEY_BYTES: usize = 128 << 10;
-/// Limit on the bytes of history that are read in one turn for all watchers of single keys.
+/// Limit on the bytes of history that one call of `read_keys` reads for all its watchers together.
 const KEYS_BYTES: usize = 1 << 20;
-/// Number of events from history that are handed to watchers before the registry's lock is released. It is exceeded
-/// only to complete a revision.
+/// Number of past events that are handed to the watchers of ranges before the registry's lock is released. It is
+/// exceeded only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher is *dense* if it matches at least one in this many of the records that are read for it. A dense watcher
-/// stays in the near queue (served directly, in order of arrival) instead of waiting for the shared scan.
+/// A watcher that is catching up is *dense* if it matches at least one in this many of the records that were read for
+/// it. Reading the log for that watcher alone then wastes little, so it need not wait for the scan that far-behind
+/// watchers share.
 const SPARSE: usize = 16;
 
-/// A copy of the state of a watcher in the near queue (see the module's doc), for use without the registry's lock.
+/// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
+/// the history is read, when the registry's lock is not held.
 struct Near {
     address: Address,
     turn: u64,
@@ -55,7 +57,7 @@ impl Near {
     }
 }
 
-/// A watcher that shares a piece of the log with other watchers.
+/// One of the watchers that `read_together` serves with a single read of the revision log.
 struct Sharer<'a> {
     near: &'a Near,
     /// Number of events of the piece that were queued for the watcher.
@@ -96,7 +98,8 @@ enum Fate {
 }
 
 impl WatchHub {
-    /// Does one catch-up turn, which may read files. Returns whether there may be more to do.
+    /// Does a bounded amount of work (one *turn*) for the watchers that are behind, and may read files for it. Returns
+    /// whether there may be more to do.
     pub(super) fn work(&self) -> bool {
         let mut recent = self.shared.working.lock();
         let swept = self.with(|registry| {
@@ -104,7 +107,8 @@ impl WatchHub {
             registry.sweep()
         });
 
-        // Streams are woken only at the end of each phase, so that they take the phase's events in one batch.
+        // Collect the wake callbacks and call them only after `work_near` or `work_far` has returned. A stream then
+        // takes all the events that the call queued in one batch.
         let mut woken = Vec::new();
         let near = self.work_near(&mut recent, &mut woken);
         woken.drain(..).for_each(|wake| wake());
@@ -139,7 +143,8 @@ impl WatchHub {
         }
     }
 
-    /// Serves the watchers at the head of the near queue. Returns whether any watcher was waiting.
+    /// Reads history for the watchers that have waited longest at `Stage::Near`, and queues their events. Returns
+    /// whether any watcher was waiting.
     fn work_near(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
         let (waiting, published) = self.with_quietly(woken, |registry| (registry.next_near(), registry.published));
         match waiting.first() {
@@ -232,11 +237,13 @@ impl WatchHub {
             }
         }
 
-        // Advance the watchers that took all their events from this piece.
+        // The watchers that remain in `together` got all their events from this piece. Mark them as synced, or queue
+        // them for the history after the piece.
         self.with_quietly(woken, |registry| {
-            // A watcher that needs only revisions after this piece stays in the near queue, unless the piece ends the
-            // log. That can happen after a snapshot has replaced the store. No history is then left for the watcher, so
-            // it becomes synced.
+            // The piece may end before the first revision that a watcher needs. The filter skips such a watcher, so it
+            // keeps its place in the queue for a later read. The exception is a piece that reaches the newest revision
+            // (`is_end`): the watcher then needs a revision that does not exist yet, for example because a snapshot
+            // replaced the store. It has nothing to catch up on, so `leave_near` marks it as synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
@@ -244,7 +251,7 @@ impl WatchHub {
         });
     }
 
-    /// Handles a failed read for the watchers in the near queue that needed it.
+    /// Ends, suspends or requeues the `waiting` watchers after the read of their history has failed.
     fn fail_near(&self, waiting: &[&Near], missing: Missing, woken: &mut Vec<Wake>) {
         let fate = self.fate(missing);
         self.with_quietly(woken, |registry| {
@@ -298,8 +305,8 @@ fn lock_batches(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<Event
 }
 
 impl Registry {
-    /// Returns watchers from the head of the near queue that can be served together. Either all of them watch single
-    /// keys or all watch ranges, depending on the first watcher.
+    /// Returns a batch of the watchers that have waited longest at `Stage::Near`. Single keys and ranges are read in
+    /// different ways, so the batch holds only watchers of the same kind as the first one.
     fn next_near(&self) -> Vec<Near> {
         let mut next: Vec<Near> = Vec::new();
         for &(turn, address) in self.lists.near.iter().take(BATCH) {
@@ -335,8 +342,8 @@ impl Registry {
         given
     }
 
-    /// Takes a watcher out of the near queue after it was given all events below revision `next`. If it has caught up,
-    /// it gets further events as they are published. Otherwise it is queued again for the history from `next` on.
+    /// Advances a watcher at `Stage::Near` that was given all its events below revision `next`. If it has caught up, it
+    /// gets further events as they are published. Otherwise it waits again, for the history from `next` on.
     fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
         if !self.is_unchanged(near) {
             return;
@@ -353,9 +360,9 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // A repair clears the store's `corrupt` flag, and then calls `resume_after_repair` under the registry's
-            // lock. The caller read `is_corrupt` under that lock, so if it is set, that call is still to come and will
-            // resume this watcher.
+            // Suspend the watcher only if the repair is still outstanding, or nothing would resume it. A repair first
+            // clears the store's `corrupt` flag, and then takes the registry's lock to call `resume_after_repair`. The
+            // caller read `is_corrupt` under that lock, so if it is true, that call is still to come.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
@@ -382,7 +389,8 @@ impl Registry {
         if self.lists.passing.is_empty() {
             let Some(&(from, address)) = self.lists.far.first() else { return Step::Rest };
             if from > self.published {
-                // A snapshot replaced the store, and the new history ends before `from`.
+                // The watcher needs a revision that does not exist yet, because a snapshot with a lower revision
+                // replaced the store. It has no history to read, so mark it as synced.
                 self.join(address);
                 return Step::Wait;
             }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// cached.
 #[derive(Debug)]
 pub(crate) struct EventRecord {
-    /// The revision.
+    /// The revision of the change (etcd's main revision, which all changes of a transaction share).
     pub(crate) main: i64,
     /// Whether the key was deleted.
     pub(crate) deletion: bool,

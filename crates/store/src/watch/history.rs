@@ -14,10 +14,11 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Limit on the records in a piece. A piece exceeds it only to complete its last revision.
+/// Limit on the records that one read of history (a [`Piece`]) returns. A read exceeds it only to complete its last
+/// revision.
 pub(super) const RECORDS_MAX: usize = 4_096;
 
-/// One piece of history.
+/// The result of one bounded read of past changes. It consists of whole revisions.
 pub(super) struct Piece {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
@@ -31,7 +32,7 @@ pub(super) enum Missing {
     Compacted(i64),
     /// A record cannot be read.
     Broken(DiskError),
-    /// The store is in quarantine.
+    /// The store is in quarantine: its data may be wrong, so none of it is served.
     Untrusted,
     /// A snapshot replaced the store during the read, which must be retried.
     Replaced,
@@ -85,7 +86,7 @@ pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Resul
         let view = core.state.read().view.clone();
         let piece = scan(core, &view, from, to, bytes_max)?;
 
-        // A compaction above `from` may have run during the scan, in which case the piece may lack records.
+        // Check again: a compaction to a revision after `from` may have removed records during the scan.
         check(core, from)?;
         Ok(piece)
     })

@@ -14,15 +14,16 @@ use std::collections::BTreeSet;
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
-    /// The watcher was synced until an event could not be queued for it, because its stream's queue or the shared
-    /// budget was full. It stays in the `synced` list until `Registry::sweep` moves it.
+    /// The watcher was synced until an event could not be queued for it, because its stream's queue was full or the hub
+    /// had reached its limit on events per hold of the lock (`Budget::promise`). It stays in the `synced` list until
+    /// `Registry::sweep` queues it for history.
     Fallen(i64),
-    /// The watcher waits in the near queue, whose watchers get their next piece of history in order of arrival. It
-    /// watches a single key, is only slightly behind, or matches many of the records that are read for it.
+    /// The watcher is in the *near queue*, whose watchers get their next read of history in order of arrival. It
+    /// watches a single key, is only slightly behind, matches many of the records read for it, or was `Parked` before.
     Near { from: i64, turn: u64 },
     /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
     Far(i64),
-    /// The watcher gets its events from the shared scan.
+    /// The watcher gets its events from the running scan of the log, which all far-behind watchers share.
     Scanning,
     /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
     Parked { from: i64, turn: u64 },

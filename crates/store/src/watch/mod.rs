@@ -54,7 +54,8 @@ pub struct WatchHub {
 
 struct Shared {
     registry: Mutex<Registry>,
-    /// Cache of recently read history. The lock is held for a whole catch-up turn, so only one turn runs at a time.
+    /// Cache of recently read history. `WatchHub::work` holds this lock throughout, so only one thread at a time reads
+    /// history for watchers.
     working: Mutex<Recent>,
 }
 
@@ -150,7 +151,8 @@ pub struct HistoryReader {
 }
 
 impl HistoryReader {
-    /// Does one catch-up turn, which is a bounded amount of work. Returns whether there may be more to do.
+    /// Reads a bounded amount of history and queues it for the watchers that are behind. Returns whether there may be
+    /// more to do.
     pub fn work(&self) -> bool {
         let hub = self.core.upgrade().zip(self.shared.upgrade());
         hub.is_some_and(|(core, shared)| WatchHub { core, shared }.work())

@@ -18,8 +18,8 @@ use std::sync::Arc;
 /// one copy of each.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
-/// a revision whole, so the queue can exceed its own limit, and this constant bounds the excess. It does not apply to
-/// the first watcher that accepts the revision, so that a larger revision can still be delivered.
+/// all events of a revision or none, so a revision can overfill the queue; this constant bounds by how much. The first
+/// watcher that accepts the revision is exempt, or a revision above this size could never be delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// Capacity that an empty queue keeps, in items.
@@ -46,7 +46,8 @@ pub(super) enum End {
 
 pub(super) struct Queued {
     pub(super) watch_id: i64,
-    /// The watcher's generation when the item was queued.
+    /// The value of `Watcher::generation` when the item was queued. If the watcher has another value when the item is
+    /// taken, the item counts as discarded and is skipped.
     generation: u64,
     pub(super) item: Item,
 }
@@ -58,9 +59,11 @@ pub(super) enum Given {
     Taken,
     /// The watcher filters the event out, or starts at a later revision.
     Unwanted,
-    /// The watcher is gone or at another stage, where it gets its events in another way.
+    /// The watcher is gone, or is not at the `Stage` that the caller expected. For example, a watcher that has fallen
+    /// behind refuses a live event, and reads it from history later.
     Elsewhere,
-    /// The queue or the shared budget has no room. The watcher must later read history from this event's revision on.
+    /// The stream's queue is full, or `Budget::promise` refused more events for this hold of the hub's lock. The
+    /// watcher must later read history from this event's revision on.
     Full,
 }
 
@@ -85,8 +88,9 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The value of [`Budget::now`] when the stream last took from the queue; [`Budget::is_stale`] uses it to detect a
-    /// stalled client. It is also updated while the first revision is added to an empty queue.
+    /// The total bytes ever queued for all streams ([`Budget::now`]) when this stream last took from its queue. If that
+    /// total grows far beyond this value, the client counts as stalled. `give` also updates it while the queue holds
+    /// only the revision that is being added.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -97,7 +101,8 @@ pub(super) struct Stream {
     pub(super) behind: usize,
     /// Number of watchers that wait for the repair of a broken record. They are included in `behind`.
     pub(super) stuck: usize,
-    /// Turn and id of each watcher that waits for room in the queue.
+    /// The watchers that wait for room in the queue, as (ticket number, watch id). The tickets keep them in order of
+    /// arrival.
     pub(super) parked: BTreeSet<(u64, i64)>,
     /// Start revision and id of each watcher whose start revision was in the future when it was created.
     ahead: BTreeSet<(i64, i64)>,
@@ -224,8 +229,9 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // The shared budget bounds how long the hub's lock is held. It is charged before the watcher's filters apply,
-        // because offering an event takes time even if the watcher does not want it.
+        // `budget` limits the events that are offered while the hub's lock is held, and thus how long it is held. At
+        // the watcher's first event of a revision, count all events of that revision that could match its range. Do so
+        // before applying its filters, because an event that is filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -283,9 +289,9 @@ impl Stream {
         }
     }
 
-    /// Takes items from the queue until they reach `bytes_max`, and then completes the current revision. The limit
-    /// matters because queued events share their memory with other streams, while each stream holds its own copy of the
-    /// events that it has taken.
+    /// Takes items from the queue until they reach `bytes_max`, and then the rest of the current revision. `bytes_max`
+    /// bounds memory: all streams share one copy of a queued event, but each stream copies the events that it takes
+    /// into its own response.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);
@@ -353,7 +359,8 @@ impl Stream {
         lost
     }
 
-    /// Returns the ids of the first `count` parked watchers, or no ids if the queue still has no room for history.
+    /// Returns the ids of the `count` watchers that have waited longest for room in the queue. Returns no ids if the
+    /// queue still has no room for events from history.
     pub(super) fn unparked(&self, count: usize) -> Vec<i64> {
         if !self.has_room_for_history() {
             return Vec::new();

@@ -13,12 +13,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// Limit on the bytes of records in a piece. A piece exceeds it only to complete its last revision.
+/// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
+/// complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
 /// Maximum number of pieces in the cache.
 const PIECES_MAX: usize = 4;
 
-/// The part of a piece that a read asked for.
+/// The result of [`Recent::read`]: the requested revisions within a [`Piece`] of history, which may hold others too.
 pub(super) struct Part {
     piece: Arc<Piece>,
     events: Range<usize>,
@@ -40,10 +41,11 @@ struct Cached {
     piece: Arc<Piece>,
 }
 
-/// The cache of pieces.
+/// An LRU cache of the results of recent reads from the revision log.
 #[derive(Default)]
 pub(super) struct Recent {
-    /// Value of [`Core::installs`] when the pieces were read.
+    /// The number of installed snapshots ([`Core::installs`]) when the pieces were read. If it changes, the pieces
+    /// belong to a store that was replaced, and are dropped.
     installs: u64,
     /// The pieces, least recently used first.
     pieces: VecDeque<Cached>,
@@ -71,8 +73,9 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache only a piece that its size limit cut short. A piece that reaches `to` usually ends at the
-                // newest revision, and later reads will need the revisions after it as well.
+                // Cache the piece only if it is full, that is, if the read stopped before `to` at its limit on bytes or
+                // records. Any other piece usually ends at the newest revision. It would soon be incomplete, because
+                // later reads also need the revisions that are written in the meantime.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

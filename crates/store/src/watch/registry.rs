@@ -20,10 +20,11 @@ use crate::kv::range::RangeEnd;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Number of watchers processed during one hold of the lock, which takes at most about a millisecond.
+/// Maximum number of watchers that a bulk operation processes before it releases the hub's lock. A batch takes at most
+/// about a millisecond.
 pub(super) const BATCH: usize = 1_024;
-/// A watcher that is behind by fewer revisions than this enters the near queue, where it is served directly instead of
-/// waiting for the shared scan of the log.
+/// A watcher that is behind by fewer revisions than this gets its history in order of arrival (`Stage::Near`). A
+/// watcher that is further behind usually waits for a scan of the log that it shares with others (`Stage::Far`).
 const NEAR_REVISIONS: i64 = 4_096;
 /// Maximum number of parked watchers (those that wait for room in their stream's queue) that resume each time the
 /// stream takes from its queue.
@@ -42,11 +43,11 @@ pub(super) struct Watcher {
     pub(super) stage: Stage,
     /// The first revision that the watcher needs. Older events are skipped.
     pub(super) first: i64,
-    /// The revision that the stream's queue last accepted for this watcher. Its remaining events are queued even if the
-    /// queue is full, so that a revision is never split.
+    /// The last revision of which an event was queued for this watcher. Further events of that revision are queued even
+    /// if the stream's queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// The revision for which this watcher last reserved events with `Budget::promise`. It reserves once for each
-    /// revision.
+    /// The last revision whose events `Stream::give` counted for this watcher against the limit on events per hold of
+    /// the lock (`Budget::promise`). This field keeps it from counting them again at each event of that revision.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
@@ -87,7 +88,7 @@ pub(super) struct Registry {
     /// The callback that wakes the history reader, the thread that reads past events for watchers that are behind.
     /// `None` if there is no such thread, in which case each stream reads its own history.
     pub(super) history_reader: Option<Wake>,
-    /// Whether the history reader was woken since it began its last turn.
+    /// Whether `history_reader` was called since `WatchHub::work` last began. Further wake-ups are then skipped.
     pub(super) is_history_reader_woken: bool,
     /// Wake callbacks to call after the lock is released.
     pub(super) woken: Vec<Wake>,
@@ -206,8 +207,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // Forget the watcher's reservation in the shared budget, so that `Stream::give` reserves again at the new
-        // stage.
+        // At its new stage, the watcher may be offered the same revision again. Resetting `visiting` makes
+        // `Stream::give` count those events again towards the limit on events per hold of the lock.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -236,7 +237,8 @@ impl Registry {
     }
 
     /// Queues a watcher for the history from revision `from` on. `is_dense` means that the watcher matches many of the
-    /// records that are read for it. Such a watcher enters the near queue however far behind it is.
+    /// records that are read for it. Such a watcher does not wait for the shared scan of the log (`Stage::Far`),
+    /// however far behind it is.
     pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
@@ -259,8 +261,8 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // Parked watchers resume only when their stream takes from its queue. If the shared budget was full, the queue
-        // itself may be empty, and nothing else would wake the stream.
+        // A parked watcher resumes only in `Registry::take`, which its stream calls after a wake-up. The stream's queue
+        // may be empty, if it was `Budget::promise` that refused the event. Nothing else would then wake the stream.
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -292,8 +294,8 @@ impl Registry {
         }
     }
 
-    /// Discards a watcher's queued items by starting a new generation. The caller must arrange for the events to be
-    /// read again.
+    /// Discards a watcher's queued items. The watcher gets a new `generation` number, and the queue skips items that
+    /// carry the old one. The caller must arrange for the events to be read again.
     pub(super) fn discard_queued(&mut self, address: Address) {
         let generation = self.next_generation;
         self.next_generation += 1;
@@ -322,8 +324,9 @@ impl Registry {
                     }
                 });
 
-                // Wake the history reader, whose sweep drops the queues of stalled clients. The argument names a stream
-                // to wake if there is no history reader; 0 names none.
+                // From time to time, wake the history reader so that it runs `sweep_stale`, which drops the queues of
+                // stalled clients. The argument is the stream to wake if there is no history reader. No stream has id
+                // 0, so none is woken.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -348,7 +351,8 @@ impl Registry {
                 Given::Unwanted => {}
                 Given::Elsewhere => wasted += 1,
                 Given::Full => {
-                    // Moving a watcher to another list costs more than queueing an event, so the sweep does it later.
+                    // Only mark the watcher as behind. Removing it from the `synced` list costs more than queueing an
+                    // event, so `Registry::sweep` does that later.
                     stream.fall(address.watch_id, event.main);
                     stream.wake_once(woken);
                     fallen.push(address);
@@ -406,8 +410,9 @@ impl Registry {
         }
     }
 
-    /// Does one batch of deferred cleanup: queues fallen watchers for history, unlists the watchers of closed streams,
-    /// and drops stale queues. Returns whether there may be more to do.
+    /// Does one batch of deferred cleanup. It queues the watchers that have just fallen behind for history, removes the
+    /// watchers of closed streams from the lists, and drops the queues of stalled clients. Returns whether there may be
+    /// more to do.
     pub(super) fn sweep(&mut self) -> bool {
         let mut left = BATCH;
         while left > 0
@@ -424,8 +429,9 @@ impl Registry {
         left < BATCH
     }
 
-    /// Drops the queues of streams that have stopped taking from them, and parks their watchers. `left` is the
-    /// remaining allowance of the batch, counted in watchers. Returns the unused allowance.
+    /// Drops the queues of stalled clients. A watcher that loses events is parked, and reads them from history once its
+    /// client continues. `left` is the number of watchers that this sweep may still process. Returns the unused part of
+    /// `left`.
     fn sweep_stale(&mut self, mut left: usize) -> usize {
         if self.stale.is_empty() && self.budget.is_check_due() {
             self.budget.note_check();
@@ -439,7 +445,8 @@ impl Registry {
             left -= 1;
             let found = self.streams.get_mut(&id).filter(|stream| self.budget.is_stale(stream.moved_at));
             let Some(stream) = found else { continue };
-            // Dropping a queued item is far cheaper than moving a watcher, so 64 items count as one watcher.
+            // `left` counts watchers whose stage is changed. Dropping a queued item is far cheaper than that, so 64
+            // items count as one watcher.
             left = left.saturating_sub(stream.waiting() / 64);
             for (watch_id, from) in stream.drop_events() {
                 left = left.saturating_sub(1);
@@ -494,14 +501,15 @@ impl Registry {
         last.filter(|last| seen == BATCH && *last < i64::MAX)
     }
 
-    /// Moves some of a stream's parked watchers to the near queue, if the stream has room for history again.
+    /// Resumes some of the watchers that wait for room in a stream's queue, if the queue has room for events from
+    /// history again.
     pub(super) fn unpark(&mut self, stream_id: u64) {
         let unparked = self.streams.get(&stream_id).map_or_else(Vec::new, |stream| stream.unparked(UNPARKED));
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
-                // Put the watcher into the near queue however far behind it is. Calling `line_up` instead would be
-            // wrong: a watcher that is far behind could then wait for the next shared scan each time it fills its queue.
+                // Use `Stage::Near` however far behind the watcher is, so that it continues soon. At `Stage::Far`, it
+                // would have to wait for a new shared scan of the log each time it fills its stream's queue.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.wake_history_reader(stream_id);
             }

@@ -45,8 +45,8 @@ struct Taking {
     watchers: BTreeMap<i64, Taken>,
     /// The revision for the reply to a progress request. It is set only if all watchers have all events up to it.
     progress: Option<i64>,
-    /// Whether the stream must read history itself, because some of its watchers wait for it and there is no history
-    /// reader.
+    /// Whether the stream must call `WatchHub::work` itself, because some of its watchers wait for history and no
+    /// background thread reads it for them.
     must_work: bool,
 }
 
@@ -55,8 +55,8 @@ impl WatchStream {
         Self { hub, id }
     }
 
-    /// Creates a watcher. Returns its id and the revision for the header of the `created` response. [`Self::next`]
-    /// returns nothing for the watcher before this call has returned.
+    /// Creates a watcher. Returns its id and the revision for the header of the `created` response. The watcher's
+    /// events come from later calls of [`Self::next`], so the caller can send that response first.
     pub fn create(&self, spec: WatchSpec) -> Result<(i64, i64), WatchRefused> {
         self.hub.with(|registry| registry.create(self.id, spec))
     }
@@ -154,7 +154,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // A watcher whose end was taken with these events is gone already, but its client must still be told.
+                        // If this batch also holds the watcher's `End` item, `Registry::take` has already removed the
+                        // watcher, and `stop_at` returns `None`. The client must still learn that the watcher ended, so
+                        // send `Broken` in that case too.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -190,8 +192,9 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // A repair clears `corrupt`, and then calls `resume_after_repair` under the registry's lock. That lock is
-            // held here, so if `corrupt` is set, that call is still to come and will resume this watcher.
+            // Suspend the watcher only if the repair is still outstanding, or nothing would resume it. A repair first
+            // clears `corrupt`, and then takes the registry's lock to call `resume_after_repair`. That lock is held
+            // here, so if `corrupt` is set, that call is still to come.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -216,8 +219,9 @@ impl Registry {
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
-                    // The header normally has the revision of the last event. As in etcd, once a watcher has caught up
-                    // and has nothing left in the queue, the header has at least the revision at which it caught up.
+                    // Choose the revision for the response header, normally that of the last event. As in etcd, the
+                    // response that completes a watcher's catch-up has at least the revision that the store had when
+                    // the watcher caught up (`reached`).
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -244,8 +248,8 @@ impl Registry {
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
             // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
-            // Clients resume from the revision of the reply after a reconnect, so that watcher would get events from
-            // before its start revision.
+            // After a reconnect, a client resumes all its watchers from the revision in the reply. A watcher with a
+            // future start revision would then get events from before that start.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }
