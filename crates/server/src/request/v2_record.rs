@@ -25,7 +25,7 @@ pub(crate) struct V2Record {
 
 #[derive(Default)]
 struct Facts {
-    /// The path of the URL, without its escapes.
+    /// The path of the URL, percent-decoded.
     path: Bytes,
     is_recursive: bool,
     failed_login: Option<String>,
@@ -111,7 +111,8 @@ impl Drop for V2Record {
     }
 }
 
-/// Returns a key of the v2 tree, and the range of the keys below it if the request can reach those. Any read of a folder lists its keys.
+/// Returns the keys that the audit log records for a request: the key at `path` and, for a recursive request or a GET,
+/// the range of keys below it. A GET of a folder lists the keys in it even if the request is not recursive.
 fn keys_of(method: &str, path: &Bytes, is_recursive: bool) -> Vec<KeyUse> {
     let operation = match method {
         "GET" => "get",

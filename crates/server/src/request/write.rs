@@ -29,7 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring a write is this many times faster than applying it.
+/// Measuring the cost of a write is this many times faster than applying the write. So the time spent on measuring is
+/// accounted as the measured work divided by this number.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
@@ -68,7 +69,8 @@ impl Authorized {
         Err(Error::OverAllowance.into())
     }
 
-    /// Measures a write and waits in the fair queue. Returns the write's allowance and the permit for that much work.
+    /// Measures the cost of a write, and derives its allowance: the most that it may cost when it is applied. Then
+    /// waits in the fair queue for a permit for that much work. Returns the allowance and the permit.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
         // Measure on this thread first, but give up at `SHORT_WORK_MAX`, so that other connections do not wait long. A
         // more expensive write is measured again on a blocking thread.
@@ -100,7 +102,8 @@ impl Authorized {
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
-    /// Reserves room below the quota, waiting for it if necessary, and proposes the operation.
+    /// Reserves room below the storage quota for the bytes that the operation stores, waiting for that room if
+    /// necessary. Then proposes the operation.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
         let (member, space) = (self.member(), &self.gate().space);
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
@@ -150,9 +153,11 @@ impl Authorized {
     }
 }
 
-/// Holds the fair queue's permit for a command that has no outcome yet. The command may still be applied after a
-/// timeout or a cancellation. So `drop` first replicates a no-op command, after which the earlier command is applied or
-/// lost, and only then releases the permit.
+/// Holds the permit that a proposed write got from the queue that limits the work waiting for the apply loop.
+///
+/// After a timeout or a cancellation the write may still be applied, so its permit must not be released yet. `drop`
+/// therefore replicates a no-op command first. Once the no-op is applied, the write has either been applied or is lost
+/// for good, and the permit is released.
 struct WorkUnderWay<'a> {
     member: &'a MemberHandle,
     permit: Option<Permit>,
@@ -163,8 +168,8 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // Release the permit even if the probe fails. Other writes then fail too, so they cannot overload the apply
-            // loop.
+            // `probe_log` replicates a no-op command. Release the permit even if that fails: other writes then fail to
+            // replicate too, so they cannot overload the apply loop.
             let _ = member.probe_log().await;
             drop(permit);
         });

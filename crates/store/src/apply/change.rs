@@ -84,8 +84,8 @@ impl<'a> Change<'a> {
         Ok(keys.len() as i64)
     }
 
-    /// Appends a version to the revision log, the key index, the digest and the events. Leaves the encoded key-value in
-    /// `scratch`.
+    /// Appends a new version of a key to the revision log and the key index, adds it to the state's digest, and creates
+    /// its watch event. Leaves the encoded key-value in `scratch`.
     fn record(&mut self, key: &Bytes, version: Version, value: &[u8]) -> Result<(), DiskError> {
         let at = version.revision();
         let deletion = version.is_deletion();

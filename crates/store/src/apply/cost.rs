@@ -25,7 +25,7 @@ use std::ops::{Bound, ControlFlow};
 
 pub use quorate_proto::quoratepb::Cost;
 
-/// The most work that one write may cost: about a quarter of a second.
+/// The most work that one write may cost, in bytes processed. Applying this much takes about a quarter of a second.
 pub const WORK_MAX: u64 = 512 << 20;
 
 /// The fixed work of one operation or comparison, in addition to the keys that it visits.
@@ -35,23 +35,27 @@ const SORT_FACTOR: u64 = 4;
 /// A put with `ignore_value` costs this many times the work of reading the old record, because it reads, verifies and
 /// rewrites the value.
 const KEEP_FACTOR: u64 = 3;
-/// The most operations and comparisons that a transaction may have without needing an allowance.
+/// The most operations and comparisons in a transaction that is proposed without measuring its cost; see `is_plain`.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The fixed margin of work in the allowance of a write's first attempt. It covers keys that are added between
-/// measuring and applying the write, such as the keys of other clients that queue for the same lock.
+/// The extra work that a write may cost beyond its estimate on the first attempt, in addition to a proportional margin.
+/// It covers keys that are added between measuring and applying the write, such as the keys of other clients that queue
+/// for the same lock.
 const SPARE_WORK: u64 = 256 << 10;
-/// The base of the margin of stored bytes in an allowance. Retry `n` may store `SPARE_STORED * 4^n` bytes beyond its
-/// estimate: 4 KiB, 16 KiB, and so on. The first attempt gets no margin.
+/// Sets how many bytes a write may store beyond its estimate. The first attempt gets no extra bytes, and retry `n` gets
+/// `SPARE_STORED * 4^n`: 4 KiB, 16 KiB, and so on.
 const SPARE_STORED: u64 = 1 << 10;
-/// The most times that a write is proposed. The allowance's extra work and bytes grow fourfold with each retry.
+/// The most times that a write is proposed. A write is retried if it costs more when it is applied than its allowance
+/// (its estimate plus margins) permits. The margins `SPARE_WORK` and `SPARE_STORED` grow fourfold with each retry.
 pub const ATTEMPTS_MAX: u32 = 6;
 
-/// A callback that returns the value size to assume for a key that the caller may not read, and `None` for other keys.
-/// With the true size, a client could infer that size from the writes that are refused.
+/// A callback that hides the size of values from a user who may not read them. It returns the size to assume for such a
+/// key's value, and `None` for a readable key. If the cost depended on the true size, the user could infer that size by
+/// testing which writes are refused.
 pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 
-/// Returns whether an operation needs an allowance, because its cost does not follow from the size of the request.
+/// Returns whether an operation's cost depends on the stored data, and not only on the size of the request. Such an
+/// operation is measured before it is proposed, and carries an allowance: an upper bound on its cost.
 pub fn needs_allowance(operation: &Operation) -> bool {
     match operation {
         Operation::Put(put) => put.ignore_value,
@@ -82,7 +86,8 @@ fn plain_operations(txn: &TxnRequest) -> Option<usize> {
     Some(compares + operations.sum::<Option<usize>>()?)
 }
 
-/// Returns the allowance for a write of this cost. `attempt` counts from 0.
+/// Returns the allowance for a write: its estimated `cost`, plus margins for data that is added before the write is
+/// applied. `attempt` counts from 0, and later attempts get larger margins.
 pub fn allowance(cost: Cost, attempt: u32) -> Cost {
     let spare_stored = if attempt == 0 { 0 } else { SPARE_STORED << (2 * attempt) };
     Cost {
@@ -91,7 +96,8 @@ pub fn allowance(cost: Cost, attempt: u32) -> Cost {
     }
 }
 
-/// Returns whether a command stays within its allowance. The result is the same on every member.
+/// Measures an operation in the apply loop, and returns whether its cost is at most `allowance`, the upper bound that
+/// its command carries. The result is the same on every member.
 pub(crate) fn is_within(state: &State, operation: &Operation, allowance: Cost) -> bool {
     let mut meter = Meter::new(Source::Applying(state), allowance.work, &|_| None);
     meter.operation(operation).is_some_and(|cost| cost.stored <= allowance.stored)
@@ -139,8 +145,8 @@ struct KeyPrice {
     is_last: bool,
 }
 
-/// Adds up the work of all comparisons and of both branches. Its methods return `None` as soon as the work exceeds
-/// `work_max`, so measuring is bounded by the same limit.
+/// Measures the cost of a write. For a transaction, it adds up the work of all comparisons and of both branches. Its
+/// methods return `None` as soon as the sum exceeds `work_max`, which also bounds the time spent on measuring.
 struct Meter<'a> {
     source: Source<'a>,
     hidden: &'a Hidden<'a>,
@@ -223,8 +229,8 @@ impl<'a> Meter<'a> {
     fn range(&mut self, range: &RangeRequest) -> Option<()> {
         let is_historic = range.revision > 0;
         let is_refused = |state: &State| range.revision < state.compact_revision || range.revision > state.revision;
-        // Two kinds of range visit no keys. A range at a compacted or future revision is refused, and the index answers
-        // a `count_only` range at the newest revision without a walk.
+        // Two kinds of range visit no keys, and so add no work. A range at a compacted or future revision is refused. A
+        // `count_only` range at the newest revision gets its count from the index without visiting the keys.
         let needs_no_walk = if is_historic { self.source.with(is_refused) } else { range.count_only };
         if needs_no_walk {
             return Some(());

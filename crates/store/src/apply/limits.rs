@@ -12,11 +12,13 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// The most keys that one check visits to find the room that a transaction's deletions make. A refused transaction deletes nothing, so
-/// a client could otherwise repeat a long walk at no cost.
+/// The most keys that one check visits to compute how much room a transaction's deletions would free for its puts. Keys
+/// beyond this number count as freeing nothing. A refused transaction deletes nothing, so without this bound a client
+/// could make the apply loop walk the same large range again and again.
 const VISITS_MAX: usize = 10_000;
 
-/// Checks the steps of a write against all limits, and counts each limit that they exceed.
+/// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
+/// counter of each limit that the write would exceed.
 pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> {
     let (mut outcome, mut visits_left, mut dry_visits_left) = (Ok(()), VISITS_MAX, VISITS_MAX);
     for position in 0..state.limits.0.len() {
@@ -25,7 +27,8 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
             continue;
         }
 
-        // A dry run must not use up the visits of the real limits.
+        // A dry-run limit only counts the writes that it would refuse. Dry-run limits have their own budget of key
+        // visits. With a shared budget they could use it up, and an enforced limit would then refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
             state.limits.0[position].hits += 1;

@@ -2,7 +2,8 @@
 //!
 //! The outcome of every command is decided here. The decision depends only on the state and the log entry, so every
 //! member reaches the same outcome. A command is first checked against the alarms, its user's permissions and its
-//! allowance (see `cost`), in this order. A command that fails one of these checks changes nothing.
+//! allowance (an upper bound on its cost; see `cost`), in this order. A command that fails one of these checks changes
+//! nothing.
 
 pub(crate) mod change;
 pub mod cost;
@@ -68,13 +69,13 @@ pub(crate) struct Applier<'a> {
     pub(crate) term: u64,
     /// Collects the compactions of the entry, whose background work starts after the entry.
     pub(crate) compacted: &'a mut Vec<AppliedCompaction>,
-    /// The encoded author of the command that is being applied.
+    /// The encoded `Author` message of the command that is being applied. It says who made the write, and when.
     pub(crate) author: &'a [u8],
 }
 
 impl<'a> Applier<'a> {
-    /// Applies one command. If `answer` is true, the caller waits at this member, and its reply is added to the
-    /// outcome.
+    /// Applies one command. `answer` says whether the client that sent the command waits for the reply at this member.
+    /// If so, the reply is added to `self.outcome`.
     pub(crate) fn apply(&mut self, command: &'a Command, answer: bool) -> Result<(), DiskError> {
         self.author = &command.author;
         let operation = command.operation.as_ref();
@@ -171,7 +172,8 @@ impl<'a> Applier<'a> {
                 | Operation::AuthRoleRevokePermission(_)
                 | Operation::AuthTokenKeySet(_)),
             ) => self.change_auth(change),
-            // A membership change has a log entry of its own. Inside a batch of commands it is ignored.
+            // This function applies only the commands in ordinary log entries. A membership change takes effect only as
+            // a separate Raft configuration entry, so it is ignored here.
             Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
             None => Err(Error::UnknownCommand.into()),
             Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
@@ -185,8 +187,9 @@ impl<'a> Applier<'a> {
                 Ok(ReplyBody::Done)
             }
             Some(Operation::DigestReport(report)) => Ok(self.record_digest(report)),
-            // Time marks and backup commands are not added to the state's digest. Members of earlier releases do not
-            // store them, and all members must compute the same digest.
+            // `TimeMark` and the backup commands below change the state, but deliberately leave its digest unchanged.
+            // Members that run earlier releases do not store these changes, and all members must compute the same
+            // digest.
             Some(Operation::TimeMark(mark)) => {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
@@ -216,7 +219,8 @@ impl<'a> Applier<'a> {
         author: &[u8],
         run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        // Releases below feature level 3 cannot read a record with an author.
+        // Drop the author if it is too long, or if the cluster is below feature level 3. Such a cluster may still run
+        // older releases, which cannot read a record that has an author.
         let is_kept = self.state.feature_level >= FeatureLevel::V0_3 && author.len() <= AUTHOR_BYTES_MAX;
         let author = if is_kept { author } else { &[] };
 
@@ -228,7 +232,8 @@ impl<'a> Applier<'a> {
         result
     }
 
-    /// Adds a lease event to the digest. `kind` distinguishes grants, renewals and revocations.
+    /// Adds a lease event to the digest, the running hash by which members compare their states. `kind` distinguishes a
+    /// grant, a renewal and the end of a lease.
     fn note_lease(&mut self, kind: u8, id: i64) {
         let mut bytes = [kind; 9];
         bytes[1..].copy_from_slice(&id.to_be_bytes());
@@ -273,8 +278,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Ends a lease and deletes its keys. The records of the deletions store the command's author, extended by the
-    /// lease's id and the fields of `cause`.
+    /// Ends a lease and deletes its keys. Each deletion record stores an `Author` message that says who deleted the key
+    /// and why. It combines the command's author, the lease's id and the fields that are set in `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
         self.note_lease(0x13, id);
@@ -398,8 +403,11 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
-    /// Raises the cluster's feature level. The level is not added to the digest, because release 0.2.0 does not add it
-    /// either. So the tools of that release can still verify a backup that contains no newer commands.
+    /// Raises the cluster's feature level.
+    ///
+    /// The state's digest stays unchanged, as it does in release 0.2.0. The tools of that release verify a backup by
+    /// replaying its log and comparing digests, so both releases must compute the same digest for the commands that
+    /// both know.
     fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
@@ -415,8 +423,9 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Sets the clock by which v2 keys expire to the time in a command. From feature level 3 on, the leader writes
-    /// these times. Below that level they may come from the clock of any member, so this does nothing.
+    /// Sets the clock by which v2 keys expire to `time_ns`, the time that a command carries. From feature level 3 on,
+    /// that time comes from the leader's clock. Below that level it may come from any member's wall clock, so it is
+    /// ignored.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -443,9 +452,10 @@ impl<'a> Applier<'a> {
         ReplyBody::V2(Box::new(answer))
     }
 
-    /// Removes the v2 nodes that have expired by the leader's clock. The command is ignored if it entered the log in a
-    /// different Raft term than the one in which the leader read its clock. Unlike `expire`, this needs no check for
-    /// renewals: the command carries only a time, which is compared with each node's current deadline.
+    /// Removes the v2 keys and folders whose deadline has passed at `request.time_ns`, a reading of the leader's clock.
+    /// The command is ignored if it entered the log in a different Raft term than the one in which the leader read its
+    /// clock. A key whose TTL was extended after that reading is safe, because the time is compared with the key's
+    /// current deadline.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
             self.note_v2_time(request.time_ns);
@@ -498,8 +508,9 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // The leader shifts its v2 clock when it proposes this command. If the command were refused, the deadlines of
-        // v2 keys would not shift with the clock, and the keys would expire at the wrong time.
+        // `V2Shift` moves the deadlines of all v2 keys by the amount by which the leader has adjusted the clock that
+        // expires them. The leader adjusts that clock as soon as it proposes the command. If an alarm refused the
+        // command, the deadlines would not follow, and the keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)

@@ -19,7 +19,7 @@ pub struct Outcome {
     pub members_changed: bool,
     /// The feature level, if the entry raised it.
     pub feature_level: Option<FeatureLevel>,
-    /// The new clock of the v2 tree in ns since 1970, if the entry set it.
+    /// The new time of the clock by which v2 keys expire, in ns since 1970, if the entry set that clock.
     pub v2_time_ns: Option<i64>,
     /// Whether alarms were raised or cleared.
     pub alarms_changed: bool,
@@ -63,7 +63,8 @@ pub enum ReplyBody {
     Members(Vec<Member>),
     /// The reply to a change of the v2 tree.
     V2(Box<ChangeOutcome>),
-    /// The reply to a change of the limits, without its header.
+    /// The reply to a change of the operator's limits, such as a bound on the keys under a prefix. Its header is not
+    /// set.
     Limits(Box<LimitResponse>),
     /// A reply that consists only of the header.
     Done,
@@ -78,8 +79,8 @@ pub enum LeaseChange {
         id: i64,
         /// The granted TTL, in seconds.
         ttl_s: i64,
-        /// The sequence number of the grant. One sequence numbers all grants and renewals of all leases; see
-        /// [`crate::meta::lease::Lease::renewals`].
+        /// The sequence number of this grant. Grants and renewals of all leases take their numbers from one counter;
+        /// see [`crate::meta::lease::Lease::renewals`].
         renewals: u64,
     },
     /// The lease was renewed, so its TTL starts again.

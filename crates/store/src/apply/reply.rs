@@ -186,7 +186,7 @@ impl OperationAnswer {
 
 /// A part of an encoded response: either finished bytes, or key-values that are read when they are sent.
 enum Piece {
-    /// Encoded fields, with their bytes in reverse order.
+    /// Encoded fields. Their bytes are in reverse order, because `Backwards` builds the message from its end.
     Bytes(Vec<u8>),
     Items(RangeItems),
 }
@@ -230,7 +230,7 @@ impl Backwards {
         }
     }
 
-    /// Prepends a nested message whose fields `write` prepends.
+    /// Prepends a nested message: calls `write` to prepend its fields, and then prepends its tag and length.
     fn message(&mut self, tag: u8, write: impl FnOnce(&mut Self)) {
         let bytes_after = self.bytes;
         write(self);

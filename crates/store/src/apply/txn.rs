@@ -42,7 +42,8 @@ impl From<DiskError> for Failure {
     }
 }
 
-/// Evaluates all comparisons at the newest revision without pausing, and returns the chosen steps.
+/// Evaluates all comparisons of a transaction at the newest revision, with no limit on the work. Returns the operations
+/// of the branches that the comparisons select, as a flat list of steps.
 pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
     let mut choosing = Choosing::new(request);
     loop {
@@ -52,8 +53,9 @@ pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<S
     }
 }
 
-/// Returns the chosen steps if none of them writes in the current state. Such a transaction can be served as a read,
-/// without a log entry. Returns `None` if the transaction must go through the log.
+/// Evaluates a transaction's comparisons, and returns the operations of the selected branches if none of them is a put
+/// or a deletion. Such a transaction can be served as a read, without a log entry. Returns `None` if the transaction
+/// must go through the log.
 pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
     // While an alarm is active, leave the decision to the apply loop. For example, NOSPACE refuses a transaction with a
     // put in either branch, even if that branch is not chosen.
@@ -171,7 +173,8 @@ fn reads_values(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Value as i32 && !range.count_only
 }
 
-/// Returns whether any step after the first write reads a stored value.
+/// Returns whether any step after the first write reads a stored value. Such a read could fail on a broken record when
+/// the transaction is already partly applied. Ranges count only if `answer` is true, since they are otherwise skipped.
 fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);
@@ -200,8 +203,8 @@ pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], an
     Ok(())
 }
 
-/// Executes steps that have passed `check`. Ranges are skipped if `answer` is false, because no caller waits for them
-/// at this member.
+/// Executes steps that have passed `check`. `answer` says whether a client waits for the reply at this member. If none
+/// does, the ranges are skipped, since they change nothing.
 pub(crate) fn execute(
     core: &Arc<Core>,
     change: &mut Change<'_>,
@@ -224,9 +227,11 @@ pub(crate) fn execute(
     })
 }
 
-/// Builds the reply to one transaction. `steps` must start with that transaction's `Step::Txn`. Calls `each` for the
-/// reply to every operation, and recurses into nested transactions. The reply's revision is 0: the caller sets it for
-/// the outermost transaction, and nested ones keep 0, as in etcd.
+/// Builds the reply to one transaction. `steps` must start with that transaction's `Step::Txn`. Calls `each` to get the
+/// reply to each operation, and recurses into nested transactions.
+///
+/// The returned reply has revision 0. The caller fills in the revision of the outermost transaction; nested
+/// transactions keep 0, as in etcd.
 pub(crate) fn answer_each<E>(
     steps: &mut slice::Iter<'_, Step<'_>>,
     each: &mut dyn FnMut(&Step<'_>) -> Result<OperationAnswer, E>,

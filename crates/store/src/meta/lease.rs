@@ -38,9 +38,10 @@ pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
     /// Keys whose newest version names a lease that does not exist, by lease id. No set is empty.
     ///
-    /// Data imported from etcd may contain such keys. If the id is granted later, `grant` attaches these keys to the
-    /// new lease. A restart would attach them too, because loading goes by the lease id in each key's record. So
-    /// members agree whether or not they have restarted. The map is not persisted, because loading rebuilds it.
+    /// Data imported from etcd may contain such keys. If a lease with that id is granted later, `grant` attaches these
+    /// keys to it. This is needed because a member that restarts attaches every key to the lease named in its record,
+    /// and members that have not restarted must reach the same state. The map is not persisted, because loading
+    /// rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The sequence number of the latest grant or renewal of any lease.
     count: u64,

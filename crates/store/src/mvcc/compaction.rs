@@ -18,12 +18,13 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// A step's budget is given in bytes. Pruning one key counts as this many bytes.
+/// Compaction runs in steps, each with a work budget in bytes. Pruning one key uses this many bytes of that budget.
 const KEY_COST_BYTES: usize = 256;
-/// Marking one record as dead counts as this many bytes of a step's budget. A step limits the marked records separately
-/// from the pruned keys, because one key may have millions of versions.
+/// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Each step limits
+/// the number of marked records as well as the number of pruned keys, because one key may have millions of versions.
 const DEATH_COST_BYTES: usize = 128;
-/// The most waiting compactions that get a hash. If more are waiting, the oldest ones skip hashing.
+/// The most queued compactions that compute a hash of the history (for HashKV) before they prune it. If more are
+/// queued, the oldest ones skip hashing.
 const HASHES_MAX: usize = 16;
 
 /// The pending work of one compaction command.
@@ -48,9 +49,10 @@ struct Pruning {
     is_at_end: bool,
     /// Records that were pruned from the index but are not yet marked dead.
     ///
-    /// The records of each key are marked oldest first, because a checkpoint may be written between two steps, and a
-    /// restart skips the records that it lists as dead. If it listed a deletion but not the put before it, the restart
-    /// would bring the key back. A crash may lose this queue; the versions are then pruned again after the restart.
+    /// The records of each key are marked oldest first. A checkpoint, which lists the dead records, may be written when
+    /// only some of them are marked, and a restart skips the listed records. If the list held a key's deletion but not
+    /// the put before it, the restart would bring the key back. A crash may lose this queue; the versions are then
+    /// pruned again after the restart.
     dead: VecDeque<Location>,
 }
 
@@ -59,7 +61,7 @@ struct Pruning {
 pub(crate) struct Compaction {
     jobs: VecDeque<Job>,
     stage: Option<Stage>,
-    /// Whether segments may be worth rewriting.
+    /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
     rewrite: bool,
     /// Whether a defragmentation was requested. It starts after all jobs have marked their records dead.
     is_thorough: bool,
@@ -68,8 +70,9 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    /// Creates the state for a store that was just opened or installed. Pruning up to `compact_revision` is repeated,
-    /// because the checkpoint may have been written before it finished.
+    /// Creates the compaction state for a store that was just opened or installed from a snapshot. It queues the
+    /// pruning up to `compact_revision` again, because the store's checkpoint may have been written before that pruning
+    /// finished.
     pub(crate) fn resume(compact_revision: i64) -> Self {
         let mut jobs = VecDeque::new();
         if compact_revision > 0 {
@@ -146,7 +149,8 @@ impl Compaction {
             };
         }
 
-        // A compaction or a defragmentation may have been queued during the rewrite.
+        // A compaction or defragmentation that was requested during a rewrite waits for that rewrite to end. If one can
+        // begin now, report that there is more to do.
         let can_begin = !log.is_rewriting() && (!self.jobs.is_empty() || self.is_thorough);
         Ok(self.rewrite || can_begin)
     }

@@ -12,7 +12,7 @@ pub struct HashKv {
     pub compact_revision: i64,
     /// The revision hashed.
     pub hash_revision: i64,
-    /// The store's revision.
+    /// The store's newest revision, for the response header.
     pub revision: i64,
 }
 

@@ -3,13 +3,16 @@
 //! The hash is a CRC-32C over the literal string "key", followed by each record in revision order: its revision in
 //! etcd's 17- or 18-byte form, and its encoded key-value. Records above the requested revision are left out.
 //!
-//! A put at or below the compact revision is hashed only if a compaction at the requested revision would keep it. If
-//! that compaction would keep no record at all, etcd skips this filter, so every put that survived the last compaction
-//! is hashed. A deletion at or below the compact revision is not hashed. The empty record that etcd's `--bump-revision`
-//! leaves is treated like an existing key.
+//! Records at or below the compact revision are filtered as in etcd. A deletion is not hashed. A put is hashed only if
+//! it is still its key's current version at the requested revision. There is one exception: if a compaction at the
+//! requested revision would keep no record at all, every put that survived the last compaction is hashed.
 //!
-//! As in etcd, every compaction hashes the history up to its revision before it removes anything. HashKV returns the
-//! newest ten of these hashes for their revisions, so members can be compared although they compact at different times.
+//! A restore with `--bump-revision` writes an empty record to raise the revision. That record is treated like an
+//! existing key.
+//!
+//! As in etcd, every compaction hashes the history up to its revision before it removes anything. The newest ten of
+//! these hashes are kept, and HashKV returns one if it is asked for that revision. So members can be compared at that
+//! revision even if some of them have already removed its history.
 
 use crate::error::Error;
 use crate::kv::encode::key_of;
@@ -23,7 +26,7 @@ use std::ops::ControlFlow;
 
 /// Number of records at or below the compact revision that are checked during one hold of the lock.
 const RECORDS_PER_TURN: usize = 1_024;
-/// A step's budget is given in bytes. Visiting one key counts as this many bytes.
+/// The hash is computed in steps, each with a work budget in bytes. Visiting one key uses this many bytes of it.
 const KEY_COST_BYTES: usize = 64;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
@@ -38,19 +41,23 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The compact revision that the hash assumes.
     compact_revision: i64,
-    /// A record at or below the compact revision is hashed only if it is its key's current version at this revision.
-    /// The value is `revision`, or `compact_revision` if a compaction at `revision` would keep no record.
+    /// The revision that decides which records at or below `compact_revision` are hashed: only those that are their
+    /// key's current version at `reference`. It normally equals `revision`. To match etcd, it is `compact_revision` if
+    /// a compaction at `revision` would keep no record.
     reference: i64,
-    /// The search that finds out whether a compaction at `revision` keeps anything, or `None` once that is known.
+    /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
     old: Vec<Record>,
-    /// The revision of the empty record from `--bump-revision`, until that record has been hashed.
+    /// The revision of the empty record that a restore with `--bump-revision` wrote to raise the revision. It is `None`
+    /// if there is no such record to hash, or once it has been hashed.
     bump_marker: Option<i64>,
 }
 
-/// A search that finds out whether a compaction at a given revision would keep any record up to that revision. It looks
-/// for a key that exists at the revision or, if `deletions` is set, was deleted exactly at it. The search runs in
-/// steps, because it may have to pass many deleted keys before it finds one.
+/// Finds out whether a compaction at the hashed revision would keep any record up to that revision. If it would keep
+/// none, etcd hashes a different set of records; see `HashRun::reference`.
+///
+/// The search looks for a key that exists at that revision or, if `deletions` is set, was deleted exactly at it. It
+/// runs in steps, because it may have to pass many deleted keys before it finds one.
 struct Search {
     deletions: bool,
     /// The key at which the next step starts.
@@ -58,8 +65,8 @@ struct Search {
 }
 
 impl Search {
-    /// Checks up to `keys_max` keys. Returns whether the compaction keeps anything, or `None` if more steps are needed.
-    /// Writes between steps do not affect the result, because they have higher revisions.
+    /// Checks up to `keys_max` more keys. Returns whether a compaction at `revision` would keep any record, or `None`
+    /// if more steps are needed. Writes between steps do not affect the result, because they have higher revisions.
     fn step(&mut self, state: &State, revision: i64, keys_max: usize) -> Option<bool> {
         let (mut left, mut any) = (keys_max.max(1), false);
         let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
@@ -83,9 +90,10 @@ impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`. `deletions` says
     /// whether a compaction at `revision` keeps a deletion at exactly that revision.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
-        // `Search` decides how records at or below the compact revision are filtered. It is not needed if the store was
-        // never compacted, or if a compaction at `revision` is sure to keep a record: the one from `--bump-revision`,
-        // or that of an existing key.
+        // Which records at or below `compact_revision` are hashed depends on whether a compaction at `revision` would
+        // keep any record. A `Search` finds that out. Skip the search if the store was never compacted, so that there
+        // are no such records. Also skip it if a record is sure to be kept: that of an existing key, or the empty
+        // record that a restore with `--bump-revision` wrote.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
@@ -154,7 +162,8 @@ impl HashRun {
         self.sum = crc32c::crc32c_append(crc32c::crc32c_append(self.sum, &key[..length]), &record.key_value);
     }
 
-    /// Hashes the records in `old` that are visible at `reference`, and empties `old`.
+    /// Empties `old`, the buffered records at or below the compact revision. Hashes each of them that is its key's
+    /// current version at the revision `reference`.
     fn add_kept(&mut self, core: &Core) {
         if self.old.is_empty() {
             return;
@@ -162,8 +171,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // Deletions in `old` are not hashed. In etcd, a deletion below the compact revision is already removed, and
-            // the hash skips a deletion exactly at the compact revision.
+            // etcd hashes no deletion at or below the compact revision, so neither does this loop. Its compaction has
+            // removed the deletions below that revision, and its hash skips those exactly at it.
             let kept = !record.deletion
                 && visible(state.index.get(key_of(&record.key_value)), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

@@ -31,10 +31,10 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// The most bytes of values that one read may sort.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// The bytes of memory that each matching key (`Hit`) needs in a sort by value, in addition to its record. The sort is
-/// also charged eight times this number as work for reading each record.
+/// The bytes of memory that each matching key (`Hit`) needs in a sort by value, in addition to its record. `in_turns`
+/// also derives the fixed work of reading one record for the sort from it: eight times this number.
 const VALUED_HIT_BYTES: usize = 128;
-/// The work that a sort is charged for each key. [`crate::apply::cost`] explains the unit.
+/// The work that sorting adds for each key. Work is counted in bytes processed; see [`crate::apply::cost`].
 const SORT_WORK: usize = 384;
 /// The most work that a range may do on a thread that also serves other requests. The unit is bytes processed, and this
 /// amount takes about 2 ms. A range that needs more becomes a [`LongRange`].
@@ -113,8 +113,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) keys: KeyRange,
     /// The most keys to gather; 0 means no limit.
     pub(crate) gather_max: usize,
-    /// Whether the keys are filtered or returned in another order than ascending by key. If so, the limit is applied
-    /// only after all gathered keys are sorted.
+    /// Whether the gathered keys pass through `Plan::sort`, which then applies the request's limit. This is the case if
+    /// the request has revision filters, or asks for an order other than ascending by key.
     pub(crate) is_sorted: bool,
 }
 
@@ -190,8 +190,9 @@ impl<'a> Plan<'a> {
         self.request.sort_target == SortTarget::Value as i32 && !self.request.count_only
     }
 
-    /// Gathers keys from the start of `keys` for one turn, the amount of work after which a reader may release the
-    /// lock. Returns the key at which the next turn begins, or `None` if the walk has ended.
+    /// Adds keys from the start of the range `keys` to `gathered`. Stops after a bounded amount of work (one turn), so
+    /// that the caller can release the store's lock. Returns the key at which the next call must begin, or `None` if
+    /// the walk has ended.
     fn gather(&self, state: &State, keys: &KeyRange, revision: i64, gathered: &mut Gathered) -> Option<Bytes> {
         let mut work = gathered.work;
         let resume = state.walk_turn(keys, revision, &mut work, |key, version| {
@@ -216,8 +217,8 @@ impl<'a> Plan<'a> {
         resume
     }
 
-    /// Adds a key to the hits if it passes the revision filters. As in etcd, filters apply before the limit and do not
-    /// change the count.
+    /// Adds a key to `gathered.hits` if it passes the request's revision filters. As in etcd, the filters apply before
+    /// the request's limit, and the reply's `count` still includes the keys that they reject.
     fn note_hit(&self, gathered: &mut Gathered, view: &Arc<SegmentSet>, key: &[u8], version: &Version) {
         let request = self.request;
         let passes = (request.max_mod_revision == 0 || version.main <= request.max_mod_revision)
@@ -294,9 +295,10 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Serves a range while the caller holds the lock. `current` is the newest revision that the range may see. Work and
-/// memory are not limited here, because a command must not fail halfway; [`crate::apply::cost`] checks a command before it
-/// runs.
+/// Serves a range while the caller holds the store's lock. `current` is the newest revision that the range may see.
+///
+/// This function limits neither work nor memory, because the apply loop calls it in the middle of a transaction, which
+/// must not fail halfway. [`crate::apply::cost`] bounds the work of such a transaction before it starts.
 pub(crate) fn range_in(
     core: &Arc<Core>,
     state: &State,
@@ -334,7 +336,8 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
     }
 }
 
-/// Serves a range, and releases the lock between turns. Gives up with `Stop::Long` when the work exceeds `work_max`.
+/// Serves a range in turns of a few thousand keys, and releases the store's lock between them. Gives up with
+/// `Stop::Long` when the total work exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
     let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
@@ -350,7 +353,8 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
     let mut keys = plan.keys.clone();
-    // `Some` while the walk only counts keys: from the start for `count_only`, and otherwise once the limit is reached.
+    // The number of keys counted so far, or `None` while the walk still gathers keys for the reply. A `count_only`
+    // request counts from the start. Other requests start counting if the range has more keys than their limit.
     let mut counting = request.count_only.then_some(0i64);
     loop {
         let resume = match &mut counting {

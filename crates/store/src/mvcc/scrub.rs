@@ -1,4 +1,4 @@
-//! Scrubbing reads all stored records in the background, so that a bad block is found before a request needs it.
+//! Scrubbing reads all stored records in the background, to find a damaged one before a request needs it.
 //!
 //! The caller sets the pace by choosing how much each step reads. If a snapshot replaces the store during a scrub, the
 //! scrub still reads the old files. A read error then ends the scrub without marking the new store as damaged.

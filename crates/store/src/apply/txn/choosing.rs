@@ -32,14 +32,14 @@ pub(crate) enum Step<'a> {
     Nothing,
 }
 
-/// A resumable evaluation of a transaction's comparisons. It can pause, because one request may visit every key of the
-/// store a hundred thousand times.
+/// A resumable evaluation of a transaction's comparisons. One request may hold very many comparisons, and each may
+/// cover every key of the store. So the evaluation can pause, which lets a reader release the store's lock in between.
 pub(crate) struct Choosing<'a> {
     /// The transaction whose comparisons are being evaluated.
     comparing: Option<&'a TxnRequest>,
     /// Number of that transaction's comparisons that have held so far.
     held: usize,
-    /// Progress of the current comparison, if the previous turn ended in the middle of it.
+    /// Progress of the current comparison, if the previous call of `turn` ran out of work budget in the middle of it.
     paused: Option<Paused>,
     /// Stack of the chosen branches with their remaining operations. The innermost branch is last.
     entered: Vec<slice::Iter<'a, RequestOp>>,
@@ -59,8 +59,9 @@ impl<'a> Choosing<'a> {
         Self { comparing: Some(request), held: 0, paused: None, entered: Vec::with_capacity(1), steps: Vec::new() }
     }
 
-    /// Evaluates comparisons at `revision` until `work_left` is used up. Returns `None` if another turn is needed, and
-    /// otherwise all steps, starting with the step of the outermost transaction.
+    /// Evaluates comparisons at `revision` until all are done or the budget `work_left` is used up. Returns `None` if
+    /// the budget ran out; the next call then continues from there. Otherwise returns the steps of all chosen branches,
+    /// starting with the `Step::Txn` of the outermost transaction.
     pub(crate) fn turn(
         &mut self,
         state: &State,
@@ -136,7 +137,8 @@ impl<'a> Choosing<'a> {
         }
 
         *work_left = work_left.saturating_sub(key_work(&compare.key));
-        // No key exists in the range. A comparison of values then fails, and all other comparisons see the number 0.
+        // No key exists in the range. A comparison of values then fails. A comparison of a version, revision or lease
+        // treats that field as 0.
         Ok(Some(!reads_values && holds(compare, None, &[])))
     }
 }
