@@ -28,8 +28,8 @@ use std::time::Instant;
 const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to read a transaction. An attempt fails if compaction removes the revision that it reads.
 const READINGS_MAX: usize = 8;
-/// Divisor that converts the store's units of work into the unit of `turns::made`, which is the time to build one byte
-/// of a reply.
+/// The store's estimate of a read's work is divided by this before it is reported to `turns::made`. That function
+/// measures work in bytes of a reply, and building one such byte takes about as long as two units of the store's work.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -63,14 +63,15 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
     Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
 }
 
-/// Reads a range. If the reply may be large, this also waits for the connection's turn, so the reply can be encoded at
-/// once.
+/// Reads a range. If the reply may be large, this first lets other connections of this thread do their share of large
+/// work (`turns::next`). The caller can then encode the reply without waiting again.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;
     }
 
-    // Looking up one key is always fast, but a large value takes time to encode and must wait for a turn.
+    // Looking up one key is fast, but encoding a large value is not. So for a large value, wait until the thread's
+    // scheduler (`turns`) lets this connection do large work.
     let reply = call.reader().range(request)?;
     let bytes = reply.items.encoded_bytes();
     if bytes < LARGE_BYTES {
@@ -176,7 +177,8 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     match call.member().read_barrier().await {
-        // Fall back to a proposal, so that the client gets the write's own error.
+        // The member refused the read barrier. The client sent a write, so propose the transaction and return the
+        // outcome of that proposal, not the error of a read.
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }

@@ -102,9 +102,9 @@ struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// Urgency of the next renewal. The first renewal of a stream is `Awaited` and is passed on at once, because
-    /// clients open a new stream when the application waits for a renewal. Later ones are `Background` and may wait for
-    /// a batch, because clients send periodic renewals on one long-lived stream.
+    /// Urgency of the next renewal. A stream's first renewal is `Awaited`, so the member processes it at once: clients
+    /// open a new stream for a single renewal that the application waits for. Later renewals are `Background`, so the
+    /// member may delay them to form a batch: they are the periodic renewals of a long-lived stream.
     urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,
@@ -115,8 +115,8 @@ impl<B: Body<Data = Bytes> + Unpin> Renewals<B> {
     fn take_requests(&mut self, cx: &mut Context<'_>) {
         while self.end.is_none() && self.under_way.len() < RENEWALS_MAX {
             let gate = self.request.gate();
-            // A stream with no renewal in flight may start one without a permit. So it makes progress even if other
-            // streams hold all permits.
+            // The semaphore `gate.renewals` limits the renewals in flight on all streams together. A stream with no
+            // renewal in flight needs no permit, so it makes progress even if other streams hold all permits.
             let Ok(permit) =
                 (!self.under_way.is_empty()).then(|| gate.renewals.clone().try_acquire_owned()).transpose()
             else {
@@ -251,8 +251,8 @@ pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<B
         call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases())))?;
     turns::made((LISTING_WORK * leases.len()) as u64);
 
-    // etcd sorts leases by their expiry. Only the leader knows the remaining times well, so this sorts by the granted
-    // TTL instead.
+    // etcd sorts leases by their expiry time. Here only the leader knows the exact expiry times, and any member may
+    // serve this call. So sort by the granted TTL instead.
     leases.sort_by_key(|&(id, ttl_s)| (ttl_s, id));
     let leases = leases.into_iter().map(|(id, _)| LeaseStatus { id }).collect();
     Ok(framed(&LeaseLeasesResponse { header: Some(call.header(revision)), leases }))

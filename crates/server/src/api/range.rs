@@ -92,7 +92,8 @@ struct Unsent<R> {
     /// Encoded size of the records that are not read yet. It comes from the key index, and `take` fails if the records
     /// turn out to have a different size.
     bytes: u64,
-    /// Charges the connection for the record positions and keys that stay in memory until the client reads the reply.
+    /// Memory permit for the positions and keys of the unsent records. They stay in memory until the client reads the
+    /// reply, and count against its connection's memory limit.
     _held: Option<MemoryPermit>,
 }
 

@@ -46,18 +46,21 @@ const WATCHERS_MAX: usize = 200_000;
 /// Estimated memory of one watcher in this module and in the hub, without its keys.
 const WATCHER_BYTES: usize = 640;
 
-/// Target size of a chunk, in bytes. It limits the events that are taken from the hub at once (a revision is never
-/// split) and the responses to the client's requests. A chunk is encoded for one client and without yielding, so it is
-/// small: many slow clients then use little memory and do not delay other clients.
+/// Target size in bytes of a chunk: a batch of responses that is passed to the connection at once. It limits both the
+/// events taken from the hub (though a revision is never split) and the responses to the client's requests. Each client
+/// has its own chunk, which is encoded without yielding. A small size keeps many slow clients from using much memory or
+/// delaying other clients.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Maximum number of requests that are handled for one chunk. They take well below a millisecond.
+/// Maximum number of the client's requests that one poll of the stream handles. Together they take well below a
+/// millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// Work to handle one request, in bytes of a reply that take as long to encode.
+/// The cost of handling one request, for `turns::made`: it takes as long as encoding this many bytes of a reply.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// Work to take one event from the hub and to send it, in the same unit. It is far more than the bytes of a small event.
+/// The cost of taking one event from the hub and sending it, for `turns::made`: it takes as long as encoding this many
+/// bytes of a reply. So a small event costs far more than its size suggests.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
@@ -90,37 +93,40 @@ struct WatchCall<B> {
     progress: Option<Interval>,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
-    /// A create request that has to wait. Later requests wait behind it.
+    /// A request to create a watcher that waits for a read barrier or a rate limit. The stream reads no further
+    /// requests until this one is handled.
     deferred: Option<DeferredRequest>,
     /// Deliveries that did not fit into the previous chunk. A single revision can cause deliveries to many watchers.
     unsent: VecDeque<Delivery>,
-    /// Large revisions that are sent one fragment at a time, before the deliveries in `unsent`.
+    /// Revisions whose events are too large to encode at once, with one entry for each watcher. They are sent one
+    /// fragment at a time, before the deliveries in `unsent`.
     large: VecDeque<LargeEvents>,
     /// Events of the first revision in `large` that are read but not sent yet.
     read_ahead: Vec<Bytes>,
     /// The memory permit for `unsent`, `large` and `read_ahead`.
     unsent_held: Option<MemoryPermit>,
-    /// The pending wait for this connection's turn on the client thread.
+    /// The pending wait until the thread's scheduler (`turns::next`) lets this connection do large work.
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
 }
 
-/// A create request that waits for a step.
+/// A request to create a watcher that must wait for a read barrier or for one of the operator's rate limits.
 struct DeferredRequest {
     wait: Admission,
-    /// The progress that the request has made when `wait` completes.
+    /// The stage from which the request continues when `wait` completes.
     progress: Progress,
     /// The request as the client sent it.
     bytes: Bytes,
 }
 
-/// The waits that a create request has behind it.
+/// The stage of a request to create a watcher. It records which waits are over, so that they are not repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
-    /// This member has applied the login that issued the client's token, or could not catch up.
+    /// The client's token was newer than this member's state, so the request has waited for a read barrier. The barrier
+    /// may have failed.
     CaughtUp,
-    /// The limits have let the request pass.
+    /// The request has waited for the operator's rate limits, and may proceed.
     Admitted,
 }
 
@@ -220,7 +226,7 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
-    /// Waits for this connection's turn, if the client thread is busy with large work.
+    /// If the client thread is busy with large work, waits until its round-robin scheduler picks this connection.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() && turns::are_taken() {
             self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
@@ -258,7 +264,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         // Charge the connection for the deliveries that stay in memory.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // The watchers of a stream share the events of a revision, so only the largest entry counts.
+            // Entries of `large` for different watchers share the same events in memory, so count only the largest
+            // entry. Add two messages of the maximum size for the events that `send_pending` reads ahead.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -366,8 +373,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Authorizes and admits a create request. Returns `None` if the request has to wait for a read barrier or a limit. It is then kept
-    /// in `deferred`, and authorized again afterwards.
+    /// Authorizes a request to create a watcher, and applies the operator's limits to it. Returns `None` if the request
+    /// must wait for a read barrier or a rate limit. It is then kept in `deferred`, and authorized again afterwards.
     fn authorize(
         &mut self,
         create: &WatchCreateRequest,
@@ -382,7 +389,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         let (wait, progress) = match &outcome {
             None => {
-                // If the read barrier fails, the token is checked against the state that this member has applied.
+                // The token is newer than this member's state, so wait for a read barrier. Ignore its failure: the next
+                // attempt then checks the token against the state that this member has applied.
                 let request = self.request.clone();
                 (async move { request.catch_up().await.or(Ok(())) }.boxed(), Progress::CaughtUp)
             }
@@ -451,8 +459,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Cancels the watchers that have pending deliveries and whose user has lost the permission, and drops these
     /// deliveries.
     ///
-    /// This must run after the deliveries were taken from the hub. The check then sees every revocation that is older
-    /// than one of their events, so no event that was written after a revocation is sent.
+    /// This must run after the deliveries were taken from the hub. If a permission was revoked before one of their
+    /// events was written, the store has applied that revocation by now, and this check sees it. So a watcher gets no
+    /// event that was written after its user lost the permission.
     fn reauthorize(&mut self, chunk: &mut Gathered) {
         if self.authorized.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! Gathers who made a call and what it cost, and tells the tables of `activity` and the audit log when the call ends.
+//! Collects the user, the key and the cost of a call while it runs. When the call ends, reports them to the statistics
+//! of clients and keys (`activity`) and to the audit log.
 
 use super::{Request, keys};
 use crate::activity::{Client, short_name};
@@ -18,28 +19,32 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// A call is listed as slow from this duration on, or from `--warning-unary-request-duration` if that is shorter.
+/// A call that takes at least this long is added to the operator's list of notable calls as slow. If
+/// `--warning-unary-request-duration` is shorter, that duration applies instead.
 const SLOW: Duration = Duration::from_millis(100);
-/// A call is listed as large if its request or its reply has this size.
+/// A call whose request or reply has at least this many bytes is added to the list of notable calls as large.
 const LARGE_BYTES: u64 = 1_000_000;
-/// The rankings keep less of a key than this.
+/// Maximum number of bytes that are copied from a key for the statistics. The rankings of the busiest keys cut a key to
+/// fewer bytes anyway, so they lose nothing.
 const KEY_BYTES_MAX: usize = 256;
-/// The store's work for visiting a key of a usual length.
+/// The units of work (see `apply::cost` in the store) that it costs to visit one key of typical length. Dividing a
+/// read's work by this estimates the number of keys that it visited.
 const KEY_WORK: u64 = 160;
 
-/// What the steps of a call have noted for its end.
+/// Facts that are collected while a call runs, and reported to the statistics and the audit log when it ends.
 #[derive(Default)]
 pub(super) struct Notes {
     user: OnceLock<Arc<str>>,
     /// The first key that the call names.
     key: OnceLock<Bytes>,
-    /// The keys that the call has visited or deleted.
+    /// The number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
-    /// The store's work for a transaction, which also covers the keys that its comparisons visit.
+    /// The store's units of work for reading a transaction. Unlike `keys_touched`, this includes the keys that the
+    /// comparisons visit.
     txn_work: AtomicU64,
-    /// The time that the call has waited for limits.
+    /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
-    /// The store's revision after the call's last change, or the v2 index.
+    /// The store's revision after the call's last write. For a write of the v2 API, this is the v2 index instead.
     pub(super) revision: AtomicI64,
     /// The bytes of a streamed reply that were sent so far.
     pub(super) streamed: AtomicU64,
@@ -62,11 +67,12 @@ pub(super) struct Ended<'a> {
     pub(super) method: &'a str,
     pub(super) outcome: Outcome<'a>,
     pub(super) started: Instant,
-    /// `None` for a call that lasts as long as its client or other clients want.
+    /// The call's duration. It is `None` if clients decide how long the call lasts, as for a watch or a lock.
     pub(super) took: Option<Duration>,
     pub(super) bytes_in: u64,
     pub(super) bytes_out: u64,
-    /// The part of `bytes_out` that was counted for the connection while it was sent.
+    /// The part of `bytes_out` that is already in the connection's statistics, because a streamed reply is counted
+    /// while it is sent.
     pub(super) bytes_counted: u64,
 }
 
@@ -75,7 +81,8 @@ impl Request {
         Client::of(&self.origin.connection)
     }
 
-    /// Returns the user that the request has proven. While authentication is off, the name in a certificate stands for the user.
+    /// Returns the name of the request's authenticated user. While authentication is off, returns the common name in
+    /// the client's certificate, if there is one.
     pub(super) fn user(&self) -> Option<&Arc<str>> {
         let certified = || {
             self.origin
@@ -90,7 +97,7 @@ impl Request {
         self.notes.user.get_or_init(|| name.clone());
     }
 
-    /// Notes the first key of the act.
+    /// Notes the first key that the request names. The statistics attribute the whole call to that key.
     pub(crate) fn note_act(&self, act: Act<'_>) {
         if let Some(key) = keys::first(act, KEY_BYTES_MAX) {
             self.note_key(key);
@@ -111,7 +118,8 @@ impl Request {
 
     /// Returns about how many keys the call has visited or deleted.
     fn keys_touched(&self) -> u64 {
-        // The work of a small transaction is mostly the fixed price of its operations, and says little about keys.
+        // Estimate a transaction's keys from its work, but ignore an estimate below 100: the work of a small
+        // transaction is mostly the fixed cost of its operations.
         let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
         self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
     }
@@ -120,7 +128,7 @@ impl Request {
         self.note_keys_touched((reply.work / KEY_WORK).max(reply.items.len() as u64));
     }
 
-    /// Notes the work of a transaction and the branches that it took.
+    /// Notes how many keys a transaction's operations touched and, for the audit log, which branches it took.
     pub(crate) fn note_txn(&self, answer: &TxnAnswer) {
         if self.gate.audit.is_some() {
             self.notes.effects.lock().branches.push(answer.succeeded);
@@ -154,7 +162,7 @@ impl Request {
         self.notes.delay_microseconds.store(delay.as_micros() as u64, Relaxed);
     }
 
-    /// Returns the encoded author for this request's writes.
+    /// Returns the encoded `Author` (user, address and time) that is stored with each key that this request writes.
     pub(crate) fn author(&self) -> Bytes {
         let socket = self.client().and_then(|client| client.socket);
         let (mut author, user) = (Vec::with_capacity(32), self.user().map_or("", |user| short_name(user)));
@@ -166,7 +174,8 @@ impl Request {
         .encode(&mut author)
         .expect("a vector grows");
 
-        // These two fields are written by hand, which spares each write two allocations.
+        // Encode the fields `user` (tag 0x12) and `ip` (tag 0x1a) by hand. Setting them in the `Author` above would
+        // cost two allocations for each write.
         let mut put = |tag: u8, bytes: &[u8]| {
             author.push(tag);
             prost::encoding::encode_varint(bytes.len() as u64, &mut author);
@@ -183,7 +192,7 @@ impl Request {
         author.into_boxed_slice().into()
     }
 
-    /// Counts traffic for the connection.
+    /// Adds `counts` to the statistics of this request's connection.
     pub(crate) fn count(&self, counts: &Counts) {
         if let Some(client) = self.client() {
             client.count(self.user(), counts);
@@ -197,7 +206,8 @@ impl Request {
         }
     }
 
-    /// Counts a call that has ended, and keeps it if it stood out.
+    /// Adds a finished call to the statistics of its connection and its key. If the call was slow, large or refused,
+    /// also adds it to the list of notable calls.
     pub(super) fn account(&self, call: &Ended<'_>) {
         self.account_for(self.notes.key.get().map(|key| &key[..]), call);
     }
@@ -277,7 +287,7 @@ impl Request {
         self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
     }
 
-    /// Adds the sender and the revision to an event, and records it.
+    /// Completes an event with the request's connection, user and revision, and passes it to the audit log.
     pub(super) fn audit(&self, log: &AuditLog, event: Event<'_>) {
         let client = self.client();
         log.record(&Event {

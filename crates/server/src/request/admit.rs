@@ -1,6 +1,8 @@
-//! Applies the operator's limits to an authorized call: a rate delays it, and a block refuses it.
+//! Applies the operator's limits to an authorized call. A rate limit delays the call, and a block (a ban of a user or
+//! an address) refuses it.
 //!
-//! Administration always passes, so no limit can keep an operator from removing it. A block never applies to a user with the role root.
+//! Administrative calls are exempt, so an operator can always remove a limit. Users with the role root are exempt from
+//! blocks.
 
 use super::throttle::Throttle;
 use super::{Authorized, Gate, keys};
@@ -19,7 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// Clients retry after the code `Unavailable`, so they come back by themselves when the cause has gone.
+/// The error for a banned user or address. Clients retry after the code `Unavailable`, so they recover by themselves
+/// when the ban ends.
 const BLOCKED: Status =
     Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: an operator has blocked this user or address") };
 const UNAUDITED: Status = Status {
@@ -27,23 +30,27 @@ const UNAUDITED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
-/// The key that `etcdctl endpoint health` reads. A limit must not make a member look unhealthy.
+/// The key that `etcdctl endpoint health` reads. Reads of this key are exempt from the operator's limits, so that a
+/// limit cannot make the member look unhealthy.
 const HEALTH_KEY: &str = "health";
 
-/// The wait of a call that is not admitted at once, or its refusal.
+/// The future of a call that may not proceed at once. It returns `Ok` when the rate limits let the call pass, or the
+/// error that refuses the call.
 pub(crate) type Admission = BoxFuture<'static, Result<(), Status>>;
 
-/// What a call asks of the cluster, as far as limits are concerned.
+/// The class of a call, which decides which of the operator's limits apply to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Demand {
-    /// The call renews or releases something that the client holds. Only a block stops it.
+    /// The call renews or releases a lease, a lock or a leadership. Rate limits do not delay it, but it is refused if
+    /// the operator has blocked its user or address.
     Upkeep,
     Read,
     Write,
 }
 
 impl Authorized {
-    /// Returns `None` if the act may go on at once.
+    /// Applies the operator's rate limits and bans to a call. Returns `None` if the call may proceed at once, and
+    /// otherwise a future that delays or refuses it.
     pub(crate) fn admit(&self, act: Act<'_>) -> Option<Admission> {
         let demand = match act {
             Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
@@ -61,13 +68,16 @@ impl Authorized {
         self.admit_demand(demand, act)
     }
 
-    /// Returns whether an act would give up a lock or a leadership, which is a key with a lease.
+    /// Returns whether the request looks like the release of a lock or of an election's leadership: it deletes a single
+    /// key that has a lease. A transaction does not count if its comparison currently fails.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
-    /// Works like [`Self::admit`], but moves the call into its wait. So the futures of calls that need no wait stay small.
+    /// Like [`Self::admit`], but takes `self` by value. Returns `Ok(self)` if the call may proceed at once. Otherwise
+    /// `Err` holds a boxed future that refuses the call, or returns `self` after the delay. The caller need not keep
+    /// `self` across that `await`, so its own future stays small.
     pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
@@ -75,11 +85,13 @@ impl Authorized {
         }
     }
 
-    /// Works like [`Self::admit`], and takes only the keys from the act.
+    /// Like [`Self::admit`], but the caller classifies the call with `demand`. `act` only supplies the keys that are
+    /// matched against rate limits on prefixes.
     pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
         if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
-            // The first call may wait for a long time, and operators must see its user meanwhile.
+            // This is the connection's first call that accesses data. Calls are counted only when they end, which may
+            // take long. So count zero traffic now, to show the connection's user to operators at once.
             client.uses_data.store(true, Relaxed);
             client.count(self.request.user(), &Counts::default());
         }
@@ -112,7 +124,8 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // A call that waits for one limit takes nothing from the next ones yet.
+        // Collect in `ahead` the rate limits that the call must wait for. Once one limit delays the call, the later
+        // ones are added without `try_pass`, which would use up their rate before the call can run.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -149,7 +162,7 @@ impl Authorized {
         }
     }
 
-    /// Returns whether a block names the caller, and counts the call for that block.
+    /// Returns whether the operator has blocked the call's user or address. If so, counts a hit for that block.
     fn is_blocked(&self) -> bool {
         let gate = self.gate();
         let block =
@@ -175,7 +188,8 @@ impl Gate {
         (!user.is_some_and(|user| self.is_root(user))).then(|| block.clone())
     }
 
-    /// Returns the limits that are in force, each with its hits at this member.
+    /// Returns the operator's limits that are in force. Each has its `hits`: the number of calls that exceeded it or
+    /// were refused by it at this member.
     pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
         let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
         let mut statuses = self.handle.reader().limits();
@@ -189,11 +203,13 @@ impl Gate {
         statuses
     }
 
-    /// Closes the connections of blocked clients, and as the leader removes the limits that have ended. Runs forever.
+    /// Runs forever, and periodically closes the connections of clients that the operator has blocked. On the leader,
+    /// it also proposes to remove the limits that have expired.
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Calls do not look at the throttles while there is no limit, so the last ones are dropped here.
+            // Refresh the throttles from the store. Calls skip this refresh while there are no limits, so the throttle
+            // of the last removed limit would otherwise stay in memory.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
@@ -205,16 +221,17 @@ impl Gate {
 
             let now_unix_s = self.activity.unix_s();
             if self.handle.is_leader() && limits.iter().any(|limit| has_ended(limit.until_unix_s, now_unix_s)) {
-                // A change that carries only the time removes the limits that have ended by then. If the proposal fails, the next
-                // round tries again.
+                // Applying any `LimitChange` removes the limits that have expired by its `now_unix_s`, so an empty
+                // change is enough. If the proposal fails, the next iteration tries again.
                 let change = Box::new(LimitChange { now_unix_s, ..LimitChange::default() });
                 let _ = self.handle.propose(Some(cluster_caller()), Operation::LimitChange(change)).await;
             }
         }
     }
 
-    /// Ends the watches and waiting calls that blocked clients began before their block. A connection that was opened after the last
-    /// change of the limits stays, so that its client is told why its calls fail.
+    /// Closes the connections of blocked clients, to end the watches and waiting calls that they began before the
+    /// block. A connection that was opened after the last change of the limits has no such calls. It stays open, so
+    /// that its client gets the error that explains the block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {

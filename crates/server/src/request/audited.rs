@@ -1,6 +1,7 @@
 //! Describes a v3 call for the audit log, from its request message.
 //!
-//! Each method names the fields that are recorded. So a value or a password cannot reach the log through a field that nobody has listed.
+//! `describe` copies only the fields that it lists for each method. So values and passwords stay out of the log, also
+//! when a message gains a new field.
 
 use super::Request;
 use super::account::{Effects, Ended};
@@ -17,7 +18,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 impl Request {
-    /// Records a call that has ended. `message` is missing if the call ended before it arrived, or if the client streams.
+    /// Writes a finished call to the audit log. `message` is the request message. It is `None` if the call ended before
+    /// the message arrived, or if the client sends a stream of messages.
     pub(super) fn audit_call(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         if self.gate.audit.is_none() {
             return;
@@ -44,7 +46,8 @@ impl Request {
         self.audit(log, event);
     }
 
-    /// Counts and records the request for one watcher, as if it were a call. `refusal` is the reason why the watcher was not created.
+    /// Adds a request to create a watcher to the statistics and the audit log, as if it were a call of its own.
+    /// `refusal` is the reason if the watcher was not created.
     pub(crate) fn note_watch(&self, create: &pb::WatchCreateRequest, refusal: Option<&str>) {
         let outcome = refusal.map_or(Outcome::Done, Outcome::Refused);
         let (method, started) = (Method::Watch.name(), Instant::now());
@@ -60,7 +63,8 @@ impl Request {
     fn kind_of(&self, method: Method) -> Kind {
         match method {
             Method::Authenticate => Kind::Login,
-            // A snapshot changes nothing, but takes all data away.
+            // A snapshot changes nothing, but it gives the client a copy of all data, so it is not audited as a plain
+            // read.
             Method::Snapshot => Kind::Admin,
             Method::Watch => Kind::Read,
             _ if method.has(Property::ReadOnly) || self.reads_only.load(Relaxed) => Kind::Read,
@@ -73,7 +77,8 @@ impl Request {
 }
 
 fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_max: usize, branches: &[bool]) {
-    // A message that cannot be decoded was refused, and its line names only the method.
+    // `with!` decodes the message and runs `$body` on it. If decoding fails, the call was refused for that reason, and
+    // its audit line gets no details from the message.
     macro_rules! with {
         (|$request:ident: $type:ty| $body:expr) => {
             if let Ok($request) = decode::<$type>(message.clone(), method.shape(), txn_levels_max) {
@@ -98,7 +103,8 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
         }
         Method::Txn => with!(|it: pb::TxnRequest| {
             add_txn(keys, it, &mut branches.iter().copied());
-            // A long line leaves out its last keys, which must not be those that were written.
+            // The audit log drops the last keys of a line that gets too long. Put the written keys first, so that keys
+            // that were only read are dropped before them.
             keys.sort_by_key(KeyUse::is_read);
         }),
         Method::Compact => with!(|it: pb::CompactionRequest| name("compact_revision", it.revision.to_string())),
@@ -161,7 +167,8 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
     }
 }
 
-/// Adds the keys of the branches that ran. If those are unknown, because the call failed, it adds the keys of both.
+/// Adds a transaction's compared keys, and the keys of the branches that ran. `branches` yields for each (nested)
+/// transaction whether its comparisons held. If the call failed, it is empty, and the keys of both branches are added.
 fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Iterator<Item = bool>) {
     let operations = match branches.next() {
         Some(true) => txn.success,

@@ -26,8 +26,9 @@ pub(crate) enum Freshness {
     /// Uses the state after a read barrier, which also makes the handler's reads linearizable.
     Linearizable,
     /// Uses the state that this member has applied, but repeats a failed check after a read barrier, because the
-    /// permission may have been granted a moment ago. A check that passes on stale state is harmless, because the apply
-    /// loop or a later read checks the permission again.
+    /// permission may have been granted a moment ago. A check can also pass on stale state, so the apply loop checks a
+    /// write again, and a handler checks again after it reads. Lease renewals that bypass the log are not checked
+    /// again.
     Provisional,
 }
 
@@ -45,7 +46,7 @@ impl Request {
         }
         if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().auth_enabled() {
             // Authorizing a list of leases checks the keys of every lease, which can take long even if the request is
-            // refused. So wait for the connection's turn on this thread, as for other large work.
+            // refused. So wait in `turns::next`, which shares this thread fairly between connections with large work.
             Box::pin(turns::next(self.connection().number())).await;
             turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
         }

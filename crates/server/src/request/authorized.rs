@@ -86,8 +86,8 @@ impl Authorized {
         &self.request.gate.authenticator
     }
 
-    /// Returns the operator's limits that are in force. Each comes with the number of calls that it has delayed at this
-    /// member, or of writes that it has refused.
+    /// Returns the operator's limits that are in force. Each comes with the number of calls that exceeded it or were
+    /// refused by it at this member.
     pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
         self.gate().limit_statuses()
     }
@@ -110,8 +110,9 @@ impl Authorized {
         Ok(self.reader().authorize(self.who.caller(self.reader()).as_ref(), act)?)
     }
 
-    /// Checks a watcher's permission like [`Self::check`], but ignores the age of its credentials. So a watcher
-    /// survives a change of the password, and ends if its user is deleted or loses the permission.
+    /// Checks a watcher's permission like [`Self::check`], but accepts credentials that are older than the latest
+    /// change of their user. So a watcher survives a change of the password, but ends if its user is deleted or loses
+    /// the permission.
     pub(crate) fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
         let caller = self.who.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
         Ok(self.reader().authorize(caller.as_ref(), act)?)

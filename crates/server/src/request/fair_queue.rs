@@ -97,7 +97,8 @@ impl State {
 impl Drop for Permit {
     fn drop(&mut self) {
         let state = &mut *self.queue.0.lock();
-        // A request that is not in the queue was served, and holds a share of the capacity.
+        // If the request is no longer in `waiting`, it was served. Return its share of the capacity, and advance the
+        // virtual time.
         if state.waiting.remove(&self.tag).is_none() {
             state.free += self.amount;
             state.now += self.amount.div_ceil(state.connections.len() as u64);

@@ -1,14 +1,16 @@
-//! The keys that an act names, for the limits on prefixes and for the rankings.
+//! Extracts the keys from a request (an `Act`). They are matched against rate limits on key prefixes, and counted in
+//! the statistics of the busiest keys.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RequestOp, TxnRequest};
 use quorate_store::auth::Act;
 
-/// A test of a key and its range end.
+/// A predicate on a key range, given as `key` and `range_end`. An empty `range_end` means the single key.
 type Test<'a> = dyn FnMut(&[u8], &[u8]) -> bool + 'a;
 
-/// Returns whether the test holds for any key or range of the act. Both branches of a transaction count.
+/// Returns whether `test` returns true for any key or range that the request names. For a transaction, this covers the
+/// comparisons and both branches.
 pub(super) fn any(act: Act<'_>, test: &mut Test<'_>) -> bool {
     match act {
         Act::Range(range) => test(&range.key, &range.range_end),
@@ -33,7 +35,8 @@ fn any_of_txn(txn: &TxnRequest, test: &mut Test<'_>) -> bool {
     in_operations || txn.compare.iter().any(|compare| test(&compare.key, &compare.range_end))
 }
 
-/// Returns the first key of an act. Unless it is shared with the request, it is cut to `bytes_max`.
+/// Returns the first key that a request names. The key of a range or a put is returned whole, because cloning its
+/// `Bytes` copies nothing. Any other key must be copied, and is cut to `bytes_max`.
 pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
     match act {
         Act::Range(range) => Some(range.key.clone()),
@@ -49,7 +52,8 @@ pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
     }
 }
 
-/// Returns the key that an act deletes, if it has one of the forms in which clients release a lock or a leadership.
+/// Returns the key that a request deletes, if clients use such a request to release a lock or a leadership: Unlock,
+/// Resign, the deletion of a single key, or a transaction that only compares one key and then deletes it.
 pub(super) fn released(act: Act<'_>) -> Option<&[u8]> {
     match act {
         Act::Unlock(key) | Act::Resign(key) => Some(key),

@@ -63,8 +63,9 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum total work of the writes in flight whose cost depends on the stored data. It exceeds `WORK_MAX`, the limit
-/// for one write, so that light writes can proceed while a write of that size is in flight.
+/// Maximum total work (the store's estimate of the effort to apply a write) of the writes in flight whose cost depends
+/// on the stored data. It exceeds `WORK_MAX`, the limit for one write, so that light writes can proceed beside the
+/// heaviest one.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -116,7 +117,8 @@ pub(crate) struct Gate {
     pub(crate) activity: Arc<Activity>,
     /// One permit for each KiB of memory of the snapshots that are being sent.
     pub(crate) snapshots: Arc<Semaphore>,
-    /// One permit for each lease renewal that starts while its stream has another renewal in flight.
+    /// Limits the lease renewals in flight on all keep-alive streams together. A renewal needs a permit only if its
+    /// stream already has another renewal in flight.
     pub(crate) renewals: Arc<Semaphore>,
     /// The cluster's id as the v2 API shows it.
     pub(crate) cluster_id_text: HeaderValue,

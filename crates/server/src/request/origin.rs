@@ -15,7 +15,8 @@ use std::sync::Arc;
 /// Maximum number of copies that a handler outside the KV service makes of a request's strings. For example, a lock's
 /// name is copied into keys, ranges and transactions.
 const COPIES: usize = 8;
-/// A decoded message up to this size needs no memory permit. The limit on concurrent calls bounds their total memory.
+/// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such
+/// messages together use little memory.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// The protocol over which a request arrived.
@@ -84,8 +85,8 @@ impl Origin {
 
     /// Waits until a message may be decoded, and returns the permit for its [`Self::decoded_bytes`].
     pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
-        // Decoding a large message must wait for the connection's turn on this thread. Reserve the memory after that
-        // wait, because it is not needed until decoding starts.
+        // Decoding a large message keeps this thread busy, so first let other connections do their share of large work
+        // (`turns::next`). Reserve the memory after that wait, because it is not needed until decoding starts.
         if bytes as u64 >= LARGE_BYTES {
             turns::next(self.connection.number()).await;
             turns::made(bytes as u64);

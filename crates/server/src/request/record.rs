@@ -50,8 +50,8 @@ pub(crate) struct Record {
     pub(super) started: Instant,
     has_ended: bool,
     span: Option<Box<OpenSpan>>,
-    /// The request message, which is kept to log and audit the call. A call whose message never arrived is not logged as slow,
-    /// because the client caused the delay.
+    /// The request message, kept for the slow-request log and the audit log. While it is `None`, the call is not logged
+    /// as slow, because the time was spent waiting for the client to send the message.
     message: Option<Bytes>,
 }
 
@@ -76,7 +76,7 @@ impl Record {
         self.span.as_ref().map(|span| span.stages())
     }
 
-    /// Counts the call's only request message, and keeps it.
+    /// Counts the call's only request message in the metrics, and keeps it for the slow-request log and the audit log.
     pub(crate) fn received(&mut self, message: &Bytes) {
         self.request.measure_received(self.method, message);
         self.message = Some(message.clone());

@@ -1,8 +1,9 @@
-//! Enforces `--quota-backend-bytes`. A write reserves room below the quota until it is applied. A write that does not
-//! fit is refused and raises the alarm.
+//! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store (its "room") until it is applied,
+//! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused and raises the
+//! space alarm.
 //!
-//! [`quorate_store::meta::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes may
-//! use the reserve above the quota.
+//! [`quorate_store::meta::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes
+//! may exceed the quota by a fixed margin, the reserve.
 
 use quorate_member::CallError;
 use quorate_member::MemberHandle;
@@ -19,12 +20,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// Interval at which the first waiting write checks whether the writes in flight have been applied.
+/// Interval at which the first write that waits for space below the quota tries again. Space may become available when
+/// the writes in flight are applied and release their reservations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// A write up to this size skips the queue of waiting writes if it fits.
+/// A write up to this size does not queue behind writes that wait for space, if it fits below the quota at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
-/// The room that this member's writes have reserved.
+/// The bytes below the storage quota that this member's writes in flight have reserved.
 #[derive(Default)]
 pub(super) struct Space {
     /// Bytes reserved by writes that may not be applied yet.
@@ -47,7 +49,8 @@ pub(super) struct Reserved<'a> {
 }
 
 impl Reserved<'_> {
-    /// Lets `drop` release the room, unless the write may still be applied.
+    /// Records whether the write's outcome is known. If `may_be_applied` is true, the write may still be applied later,
+    /// and `drop` keeps its bytes reserved. Otherwise `drop` releases them.
     pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
         self.is_settled = !may_be_applied;
     }
@@ -157,8 +160,9 @@ impl Space {
     }
 }
 
-/// Returns whether the store may grow by `bytes`. A `SHORTAGE` alarm of another member forbids growth until it is
-/// cleared. This member's own alarm forbids growth only while its store is still close to the quota.
+/// Returns whether the store may grow by `bytes`. A member raises a `SHORTAGE` alarm when its store reaches the quota.
+/// Another member's alarm forbids growth until it is cleared. This member's own alarm forbids growth only while its
+/// store is still close to the quota.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();

@@ -1,8 +1,8 @@
 //! Enforces the operator's rate limits and blocks (bans of a user or an address) at this member. The store replicates their definitions.
 //!
-//! Calls above a rate limit are delayed and not refused, because etcd's clients would not retry them. Waiting calls take turns by
-//! connection, so a light client waits little even if it shares a limit with a flood. A call that is cancelled while it waits does not
-//! count against the rate.
+//! Calls above a rate limit are delayed and not refused, because etcd's clients would not retry them. Waiting calls are
+//! served fairly across connections, so a client with few calls waits little even if another client floods the same
+//! limit. A call that is cancelled while it waits does not count against the rate.
 
 use super::fair_queue::FairQueue;
 use parking_lot::{Mutex, RwLock};
@@ -15,30 +15,33 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// A rate that was not used for this long may be made up for at once.
+/// The burst size of a rate limit, as a time. After an idle period, as many calls may pass at once as the rate allows
+/// in this time.
 const BURST: Duration = Duration::from_millis(100);
-/// The longest sleep of the next call in line, after which it sees whether the limit has changed.
+/// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The capacity of the fair queue. Each call acquires all of it, so only one call at a time waits for the rate. The number is large
-/// because the queue's virtual time advances by this amount divided by the number of connections, in whole numbers.
+/// The capacity of a throttle's fair queue. Each call acquires all of it, so one call at a time sleeps until the rate
+/// lets it pass, and the others wait in the queue. The number is large to keep rounding errors small: the queue divides
+/// it by the number of connections to advance its virtual time.
 const TURN: u64 = 1 << 16;
 
-/// The throttles for the store's limits.
+/// This member's `Throttle` for each rate limit and each ban that the operator has set.
 #[derive(Default)]
 pub(super) struct Throttles(RwLock<Current>);
 
 #[derive(Default)]
 struct Current {
-    /// The store's mark of the limits at the time when `throttles` was made.
+    /// The value of `StoreReader::limits_mark` when `throttles` was built. It changes whenever the limits change.
     mark: u64,
-    /// When this member learned of that mark.
+    /// When `throttles` was last rebuilt because the limits had changed.
     since: Option<Instant>,
     throttles: Arc<[Arc<Throttle>]>,
 }
 
-/// The state of one limit on requests, or of one block.
+/// This member's state for one rate limit, or for one block (a ban of a user or an address).
 pub(super) struct Throttle {
-    /// Its amount and its end are those of the first version of the limit. `pace` has the current ones.
+    /// The limit as it was when this throttle was created. If the operator changes its rate (`amount`) or its expiry
+    /// (`until_unix_s`), only `pace` is updated.
     pub(super) limit: Limit,
     ip: Option<IpAddr>,
     pace: Mutex<Pace>,
@@ -64,7 +67,8 @@ impl Throttles {
             return current.throttles.clone();
         }
 
-        // A limit that only changed keeps its throttle, and with it the calls that wait.
+        // Rebuild the list. If only the rate or the expiry of a limit has changed, reuse its throttle, so that waiting
+        // calls keep their place in its queue.
         let mut current = self.0.write();
         let limits = reader.limits().into_iter().filter_map(|status| status.limit);
         let throttles = limits.filter(|limit| matches!(limit.kind(), Kind::Requests | Kind::Block)).map(|limit| {
@@ -119,12 +123,13 @@ impl Throttle {
         !pace.is_removed && !has_ended(pace.until_unix_s, now_unix_s)
     }
 
-    /// Lets a call pass if the rate has room and no other call waits.
+    /// Returns true and counts a call against the rate, if the rate allows one more call now and no other call waits.
     pub(super) fn try_pass(&self) -> bool {
         self.waiting.load(Relaxed) == 0 && self.pace.lock().take(Instant::now()).is_ok()
     }
 
-    /// Waits until a call may pass. `refresh` follows the store's limits, and returns the time of day.
+    /// Waits until the rate allows this call, or until the limit expires or is removed. `refresh` must update the
+    /// throttles from the store, and return the current Unix time in seconds.
     pub(super) async fn pass(&self, connection: u32, refresh: impl Fn() -> i64) {
         self.waiting.fetch_add(1, Relaxed);
         let _waiting = scopeguard::guard((), |()| {
@@ -140,7 +145,7 @@ impl Throttle {
 }
 
 impl Pace {
-    /// Takes the time of one call, or returns how long that call must wait.
+    /// Counts one call against the rate if it may pass at `now`. Otherwise returns how long the call must wait.
     fn take(&mut self, now: Instant) -> Result<(), Duration> {
         if self.next > now {
             return Err(self.next - now);
