@@ -16,9 +16,9 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Number of committed but unapplied commands above which new commands are refused. It is as high as the number of
-/// commands that may wait at one member (`NodeConfig::waiting_max`). A disk stall can fill that queue, and all of it
-/// commits at once when the stall ends. With a lower limit, such a burst would get other clients refused.
+/// New commands are refused while more than this many committed commands wait to be applied. The value matches the size
+/// of a member's queue of unproposed commands (`NodeConfig::waiting_max`). That queue can fill during a disk stall, and
+/// then commits all at once. A lower limit would refuse other clients after every such burst.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// Size of the committed but unapplied entries above which new commands are refused, bytes.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -31,11 +31,13 @@ const FORWARDED_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of waiting membership changes.
 const CHANGES_MAX: usize = 64;
 
-/// Maximum number of processes per member whose sequence numbers are remembered to detect duplicate forwards.
+/// Duplicate `Forward` messages are detected by their sequence numbers, which start over when the sender restarts. So
+/// the highest number is remembered for each run (process) of a member, for at most this many runs.
 const PROCESSES_MAX: usize = 64;
 
-/// Identifies the process that sent a `Forward`. Processes can be told apart but not ordered by age: `id` is random,
-/// and `incarnation` goes back if a member starts from an older copy of its folder.
+/// Identifies the process that sent a `Forward`, that is, one run of a member. The fields do not tell which of two
+/// processes is newer: `id` is random, and `incarnation`, which normally grows with each start, goes back if the member
+/// starts from an older copy of its data folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
     incarnation: u64,
@@ -81,7 +83,8 @@ struct Sent {
 struct Written {
     index: u64,
     term: u64,
-    /// The commands that local callers wait for. Other members keep track of the commands that they forwarded.
+    /// The commands of the batch that local callers wait for, kept for a retry. Commands that came from another member
+    /// are left out, because that member retries them.
     commands: Vec<Waiting>,
 }
 
@@ -97,7 +100,7 @@ struct Unapplied {
 pub(crate) struct Expired {
     /// The ids of the local commands.
     pub(crate) ids: Vec<u64>,
-    /// The rejections for commands that other members forwarded, each with its receiver.
+    /// The rejection messages for commands that other members forwarded, each with the id of the member to send it to.
     pub(crate) rejections: Vec<(u64, ForwardRejected)>,
 }
 
@@ -125,7 +128,8 @@ pub(crate) struct Proposals {
     committed_term: u64,
     /// Whether forwarding is paused until the next tick, because the current leader rejected a `Forward`.
     forward_held: bool,
-    /// For each member, the highest sequence number received from each of its latest processes.
+    /// For each member, the highest `Forward` sequence number received from each of its recent runs (processes). It is
+    /// used to detect duplicates.
     seen: BTreeMap<u64, VecDeque<(Process, u64)>>,
     /// Committed batches that the store has not applied, oldest first.
     backlog: VecDeque<Unapplied>,
@@ -149,8 +153,8 @@ fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
-/// Returns whether a leader issued the command by itself. Such a command has no caller, and is dropped when the leader
-/// steps down.
+/// Returns whether the command is one that a leader starts without a client: an automatic promotion or a digest check.
+/// Id 0 means that no caller waits. Such a command leaves the queue when the leader steps down.
 fn is_own(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
@@ -180,8 +184,8 @@ impl Proposals {
         refused
     }
 
-    /// Queues a command that the node issues itself, such as a promotion or a digest report. No limit applies here,
-    /// because the calling functions issue few commands.
+    /// Queues a command that the node issues itself, such as the promotion of a learner or a digest report. The limits
+    /// on queue length do not apply, because the node issues few such commands.
     pub(crate) fn add_own(&mut self, now_ms: u64, operation: Operation, caller: Option<Caller>) {
         self.push(now_ms, Command { id: 0, operation: Some(operation), caller, ..Command::default() }, Origin::Here);
     }
@@ -224,7 +228,8 @@ impl Proposals {
         ForwardVerdict::Taken
     }
 
-    /// Returns the highest sequence number received from a process. An unknown process starts at 0.
+    /// Returns the highest `Forward` sequence number received from one run (process) of the member `from`. It is 0 for
+    /// a run that has sent nothing yet.
     fn newest_seen(&mut self, from: u64, process: Process) -> &mut u64 {
         let processes = self.seen.entry(from).or_default();
         let position = processes.iter().position(|(known, _)| *known == process).unwrap_or_else(|| {
@@ -366,8 +371,8 @@ impl Proposals {
         self.forward_held |= from == leader;
     }
 
-    /// Handles a leader's final refusal of a forwarded command. Returns whether this process was waiting for that
-    /// leader to propose the command.
+    /// Forgets a forwarded command that the leader has refused for good, so that it is not retried. Returns `false` and
+    /// ignores the refusal if this process has no such command outstanding at the member `from`.
     pub(crate) fn forward_refused(&mut self, from: u64, config: &NodeConfig, refused: &ForwardRefused) -> bool {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
@@ -407,7 +412,8 @@ impl Proposals {
 
     /// Removes the commands that have waited too long, and returns the refusals to send.
     pub(crate) fn expire(&mut self, now_ms: u64, config: &NodeConfig, leader: u64) -> Expired {
-        // Forwarded and appended commands may still be committed, so they are forgotten without a refusal.
+        // Old commands that were already forwarded or appended to the log may still be committed. Reporting a failure
+        // could be wrong, so they are only forgotten, and their callers get a result or time out.
         while let Some(&Sent { sent_ms, id }) = self.forwarded_order.front()
             && sent_ms.saturating_add(config.waiting_ms_max) <= now_ms
         {
@@ -440,8 +446,10 @@ impl Proposals {
     ///
     /// Once an entry of a new term is committed, no further entry of an earlier term can be. So a command that was
     /// forwarded or appended in an earlier term and is still uncommitted is lost, and it returns to the front of the
-    /// queue for a retry. Membership changes are not retried: the earlier leader's refusal may still be on its way, and
-    /// the caller would then be told of a failure although the retry may succeed.
+    /// queue for a retry.
+    ///
+    /// Membership changes are not retried. The earlier leader may have refused the change, and that refusal may still
+    /// be on its way. The caller could then be told of a failure while the retry succeeds.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
@@ -461,8 +469,9 @@ impl Proposals {
             }
         }
 
-        // Also retry the commands that were forwarded to earlier leaders, except those that may have been committed
-        // unnoticed, as part of a snapshot.
+        // Also retry the commands that were forwarded to earlier leaders. Skip those that were sent before this member
+        // last received a snapshot (`unseen_sequence`). The snapshot may include them, and a retry would then apply
+        // them twice.
         let unseen = self.unseen_sequence;
         let is_lost = |forwarded: &Forwarded| {
             forwarded.term < term && forwarded.sequence > unseen && !is_change(&forwarded.command)
@@ -487,8 +496,9 @@ impl Proposals {
         self.take_forwarded(id);
     }
 
-    /// Records that a batch is committed and adds it to the backlog. Returns whether the batch may change the state,
-    /// which is true unless it consists only of digest checks and digest reports.
+    /// Records that a batch is committed, and adds it to the backlog of unapplied batches. Returns whether the batch
+    /// may change the store's data. That is true unless it consists only of digest checks and digest reports, with
+    /// which members compare their stores.
     pub(crate) fn committed(&mut self, index: u64, batch: &[u8]) -> bool {
         let mut commands = 0;
         let mut changes = false;
@@ -512,8 +522,9 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether the queues need prompt reports of the store's progress, because the backlog is half full or a
-    /// membership change waits.
+    /// Returns whether [`Self::applied`] should be called without delay when the store applies entries. That is the
+    /// case when the backlog is more than half full, since a stale count could soon refuse commands, and when a
+    /// membership change waits, since it can be proposed only after the previous one is applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
             || self.backlog_bytes > BACKLOG_BYTES_MAX / 2
@@ -541,7 +552,8 @@ pub(crate) fn expiry_reason(leader: u64) -> Refusal {
     if leader == 0 { Refusal::NoLeader } else { Refusal::TooManyRequests }
 }
 
-/// Builds one rejection for each `Forward` that the commands came in, and returns each with its receiver.
+/// Groups the `foreign` commands by the `Forward` message that brought them, and builds one rejection for each group.
+/// Returns each rejection with the id of the member to send it to.
 fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)> {
     let mut by_forward: BTreeMap<(u64, u64, u64), Vec<u64>> = BTreeMap::new();
     for waiting in foreign {
@@ -575,7 +587,8 @@ impl<'a> Iterator for Commands<'a> {
         self.0 = &rest[length..];
 
         let id = match command.split_first() {
-            // The id is the first field and of fixed width; an id of 0 is not written.
+            // 0x09 is the protobuf tag of `Command.id` (field 1, fixed64), which is encoded first. Protobuf omits the
+            // field if the id is 0.
             Some((&0x09, id)) => u64::from_le_bytes(*id.first_chunk()?),
             _ => 0,
         };

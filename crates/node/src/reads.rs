@@ -39,7 +39,7 @@ pub(crate) struct Asked {
     pub(crate) tick: u64,
 }
 
-/// Tickets that may read once the store has applied `index`.
+/// Reads whose read index is known. They may run once the store has applied `index`.
 struct Confirmed {
     index: u64,
     tickets: Vec<Ticket>,
@@ -48,17 +48,17 @@ struct Confirmed {
 /// All linearizable reads that are not answered yet.
 #[derive(Default)]
 pub(crate) struct Reads {
-    /// Tickets that wait for the next round.
+    /// Reads that wait for the next read-index round to start.
     waiting: VecDeque<Ticket>,
     round: Option<Round>,
     /// Tickets whose read index is known, in ascending order of that index.
     confirmed: VecDeque<Confirmed>,
-    /// Number of tickets in all three stages.
+    /// Total number of reads in `waiting`, `round` and `confirmed`.
     count: usize,
 }
 
 impl Reads {
-    /// Queues a ticket. Returns `false` if `max` tickets are queued already.
+    /// Queues a read under its ticket `number`. Returns `false` if `max` reads are queued already.
     pub(crate) fn add(&mut self, now_ms: u64, number: u64, max: usize) -> bool {
         if self.count >= max {
             return false;
@@ -69,7 +69,8 @@ impl Reads {
         true
     }
 
-    /// Confirms all unconfirmed tickets at `index`, without a round.
+    /// Gives the read index `index` to all reads that have none yet, without a read-index round. This is for a leader
+    /// that is the only voter, and so has no quorum to ask.
     pub(crate) fn confirm_waiting(&mut self, index: u64) {
         let mut tickets: Vec<Ticket> = self.waiting.drain(..).collect();
         if let Some(round) = self.round.take() {
@@ -78,8 +79,9 @@ impl Reads {
         self.confirm(index, tickets);
     }
 
-    /// Returns whether to send a read-index request, which either starts a round for the waiting tickets or retries the
-    /// current round. If so, records the request under `counter`, which must not have been used before.
+    /// Returns whether to send a read-index request, which either starts a round for the waiting reads or retries the
+    /// current round. If so, records `counter` as the request's sequence number, which must be higher than all earlier
+    /// ones.
     pub(crate) fn ask(&mut self, counter: u64, asked: Asked) -> bool {
         if let Some(round) = &mut self.round {
             let same = round.asked.leader == asked.leader && round.asked.term == asked.term;
@@ -98,7 +100,8 @@ impl Reads {
         true
     }
 
-    /// Confirms the current round's tickets at `index`, if `counter` belongs to that round.
+    /// Handles the reply to the read-index request with the sequence number `counter`. If that request belongs to the
+    /// current round, the round ends and its reads get the read index `index`.
     pub(crate) fn round_ended(&mut self, counter: u64, index: u64) {
         if let Some(round) = self.round.take_if(|round| round.counters.contains(&counter)) {
             self.confirm(index, round.tickets);
@@ -133,7 +136,7 @@ impl Reads {
         ready
     }
 
-    /// Removes and returns the unconfirmed tickets that arrived at `before_ms` or earlier.
+    /// Removes the reads that arrived at `before_ms` or earlier and still have no read index. Returns their tickets.
     pub(crate) fn take_expired(&mut self, before_ms: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         if let Some(round) = &mut self.round {

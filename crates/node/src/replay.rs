@@ -10,9 +10,11 @@ use quorate_store::store::Store;
 
 /// Raft's type number for a normal entry (`EntryNormal`).
 const NORMAL: u32 = 0;
-/// The id of the temporary Raft instance. Any id that no member has will do.
+/// Node id of the temporary Raft instance with which `committed` replays a membership change. Any id that no member has
+/// will do.
 const READER: u64 = u64::MAX;
-/// Raft requires a value above 1. The value has no effect, because the temporary instance never ticks.
+/// Election timeout of the temporary Raft instance in `committed`. That instance never ticks, so the value only has to
+/// pass Raft's check that it is above 1.
 const ELECTION_TICKS: usize = 10;
 
 /// Applies the next entry to a store.
@@ -27,8 +29,9 @@ pub fn apply(store: &mut Store, entry: LogEntry) -> Result<(), DiskError> {
     crate::apply::apply_to(store, committed, &|_| false).map(drop)
 }
 
-/// Converts a log entry into the form in which a node passes it to the store. A membership change goes through a
-/// temporary Raft instance with the store's members, which reaches the same verdict as the cluster did.
+/// Converts a log entry into the form in which a node passes it to the store. For a membership change, that form says
+/// whether the change was accepted. To find out, the entry goes through a temporary Raft instance that starts with the
+/// store's members, and so decides as the cluster did.
 fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     let (index, term) = (entry.index, entry.term);
     if entry.entry_type == NORMAL {

@@ -33,16 +33,16 @@ pub use reader::LogReader;
 
 /// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
-/// Size of the writes that fill a new file with zeros, in bytes. Linux's page cache keeps the data of each write as one
-/// unit (a folio), and every later small write into that range iterates over the whole unit. With chunks of 1 MiB,
-/// writing and syncing a frame takes a third more CPU time.
+/// Size of the writes that fill a new file with zeros, in bytes. It is small on purpose. Linux's page cache keeps the
+/// data of each write as one unit (a folio), and every later small write into that range iterates over the whole unit.
+/// Chunks of 1 MiB would make writing and syncing a frame take a third more CPU time.
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
 /// The frame buffer is freed after a write if its capacity exceeds this many bytes.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// Lowest incarnation number; see [`Wal::next_incarnation`]. Incarnations must grow with each start of a member.
-/// Releases that wrote format version 1 used the wall clock in nanoseconds, and peers may remember such a number, so
-/// this value is above all of them.
+/// Lowest incarnation number. An incarnation number identifies one start of a member, and must grow with each start;
+/// see [`Wal::next_incarnation`]. Releases with log format version 1 used the wall clock in nanoseconds for it. Peers
+/// may remember such a number, so this value is above all of them.
 const INCARNATION_BASE: u64 = 1 << 63;
 
 /// Settings of the write-ahead log.
@@ -55,8 +55,9 @@ pub struct WalConfig {
     pub sync: bool,
     /// Whether to keep a spare file ready for the next segment. Turning this off frees the space on a nearly full disk.
     pub keeps_spares: bool,
-    /// Seed for the random marks that identify the frames of each segment. It must be random and secret outside of
-    /// tests: a client that knew a mark could write values that look like frames.
+    /// Seed for the random generator that draws each segment's mark, the number with which all its frames start. The
+    /// seed must be random and secret outside of tests: a client that knew a mark could write values that recovery
+    /// would mistake for frames.
     pub mark_seed: u64,
 }
 
@@ -76,7 +77,7 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The entries after `start`, without gaps.
     pub entries: Vec<LogEntry>,
-    /// The position just before the first entry. Its configuration is set only if the position comes from a snapshot.
+    /// The index and term just before the first entry. Its `conf_state` is set only if the log starts at a snapshot.
     pub start: SnapshotPoint,
     /// Whether the log was closed by [`Wal::mark_clean`], with nothing written since.
     pub clean: bool,
@@ -112,8 +113,8 @@ impl Recovered {
         Ok(())
     }
 
-    /// Returns the entries after the recorded commit index. Other members may have committed and acknowledged them
-    /// before this member stopped.
+    /// Returns the entries after the recorded commit index. This member cannot tell whether they are committed: the
+    /// cluster may have committed them, and answered their clients, without this member recording it.
     pub fn undecided(&self) -> &[LogEntry] {
         let decided = self.hard_state.commit.saturating_sub(self.start.index);
         self.entries.get(usize::try_from(decided).unwrap_or(usize::MAX)..).unwrap_or_default()
@@ -175,8 +176,8 @@ struct Active {
     /// File offset of the next frame.
     offset: u64,
     index_max: u64,
-    /// The mark that starts each frame of the segment. It is `None` for a segment of format version 1; the next write
-    /// then starts a new segment.
+    /// The random number (mark) that starts each frame of the segment. It is `None` for a segment of format version 1,
+    /// which has no mark. Such a segment is not appended to: the next write starts a new one.
     mark: Option<u64>,
 }
 
@@ -348,9 +349,9 @@ impl Wal {
         self.write(&records)
     }
 
-    /// Durably records that a new process has taken over the log, and returns the incarnation number of that process.
-    /// The number derives from the frame counter, so it exceeds that of every earlier process regardless of the wall
-    /// clock.
+    /// Returns the incarnation number for this start of the member, which exceeds that of every earlier start from this
+    /// log. The number is based on the count of frames ever written, not on the wall clock. This function writes one
+    /// frame, so that the next start gets a higher number.
     pub fn next_incarnation(&mut self) -> Result<u64, DiskError> {
         let number = INCARNATION_BASE + self.next_frame;
         self.write(&[Record::HardState(self.hard_state)])?;
@@ -362,12 +363,12 @@ impl Wal {
         self.write(&[Record::Clean])
     }
 
-    /// Releases the oldest segments that have no entry after `up_to`. Each is held for a backup, kept as a spare, or
-    /// deleted.
+    /// Removes the oldest segments from the log, as long as they have no entry after `up_to`. Each file is kept for a
+    /// backup (see [`Self::hold`]), kept as a spare for reuse, or deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // Recovery needs the log's position and hard state, which a segment records only with its first frame. So the
-        // older segments must stay while the active one is empty.
+        // Keep all older segments while the active one has no frame. Recovery needs the last entry's index and term and
+        // Raft's hard state, and a new segment gets a copy of them only with its first frame.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to
@@ -425,8 +426,8 @@ impl Wal {
         self.check_order(records);
 
         let body_bytes: usize = records.iter().map(Record::encoded_bytes).sum();
-        // The first frame of a segment repeats the log's position and hard state, so that recovery can start there once
-        // the older segments are gone.
+        // The first frame of a segment repeats the last entry's index and term and Raft's hard state, so that recovery
+        // can start at this segment once the older ones are gone.
         let opening =
             [Record::Position { index: self.last.index, term: self.last.term }, Record::HardState(self.hard_state)];
         let opening_bytes: usize = opening.iter().map(Record::encoded_bytes).sum();
@@ -538,7 +539,7 @@ impl Wal {
         } else if self.spares.len() < self.spares_max() && oldest.file_bytes == self.config.segment_bytes {
             let name = spare_name(oldest.sequence);
             self.disk.rename(&path, &format!("{}/{name}", self.folder))?;
-            // A crash may have left a spare with this name, which the rename has replaced.
+            // If a crash left a spare with the same name, the rename has overwritten it. Do not list the file twice.
             self.spares.retain(|spare| spare.name != name);
             self.spares.push(Spare { name, file_bytes: oldest.file_bytes });
         } else {

@@ -24,9 +24,9 @@ pub fn is_append(message: &PeerMessage) -> bool {
     matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
-/// Returns whether the message carries commands, log entries, or store records for a repair. Such messages may be
-/// large, and those with commands or entries must stay in order. All other messages are small or rate-limited, and may
-/// overtake bulk messages on a separate connection.
+/// Returns whether the message belongs on the peer connection for bulk data: it carries commands, log entries, or store
+/// records for a repair. Such messages may be large, and those with commands or entries must stay in order. All other
+/// messages are small or rate-limited. They use a second connection, so that they do not wait behind bulk data.
 pub fn is_bulk(message: &PeerMessage) -> bool {
     is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
 }

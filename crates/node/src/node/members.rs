@@ -25,10 +25,10 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it hands over, once it is in a joint configuration that removes it. The delay lets
-/// the promoted learner find out that it is a voter, since only a voter can campaign.
+/// Ticks that a leader waits before it transfers leadership, once it is in a joint configuration that replaces it with
+/// a learner. The delay lets that learner find out that it is promoted, since only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
-/// A learner may be promoted when it has this many tenths of the leader's log, as in etcd.
+/// A learner may be promoted once its log index has reached this many tenths of the leader's, as in etcd.
 const READY_TENTHS: u64 = 9;
 
 /// The leader's state for membership changes.
@@ -39,7 +39,7 @@ pub(super) struct Changes {
     commit_before: Option<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
-    /// The tick at which this leader last tried to hand over so that it can be removed.
+    /// The tick at which this leader last tried to transfer leadership, so that its successor can remove it.
     handed_over: Option<u64>,
     /// The tick since which this leader has been in a joint configuration that removes it.
     goes_since: Option<u64>,
@@ -54,7 +54,8 @@ enum Decision {
 }
 
 impl Node {
-    /// Leaves a joint configuration if there is one, then proposes the waiting changes, one at a time.
+    /// Proposes the entry that ends a joint configuration, if one is active. Otherwise proposes the waiting membership
+    /// changes, one at a time.
     pub(super) fn move_changes(&mut self) {
         let is_wanted = self.consensus.joint() != Joint::No || self.proposals.next_change().is_some();
         if !is_wanted || !self.are_leases_replicated() {
@@ -98,8 +99,8 @@ impl Node {
         }
     }
 
-    /// Hands over if this leader has no vote in the new half of a joint configuration, so that a remaining voter
-    /// proposes the final entry. Runs once per tick.
+    /// Transfers leadership if the cluster is in a joint configuration and this leader is not among the new voters. The
+    /// successor then proposes the entry that ends the joint configuration. Runs once per tick.
     pub(super) fn hand_over_when_replaced(&mut self) {
         if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
             self.changes.goes_since = None;
@@ -120,8 +121,9 @@ impl Node {
 
         match change.action() {
             Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
-            // The promotion replaces this leader, so a successor should propose it. A sole voter is the exception: it
-            // has no successor yet, so it proposes the joint change itself, and `hand_over_when_replaced` follows.
+            // The promoted learner replaces this leader, so the next leader should propose the change. If this leader
+            // is the only voter, no other member can lead yet. It then proposes the change itself, and
+            // `hand_over_when_replaced` transfers leadership afterwards.
             Action::Promote
                 if change.replaces == self.config.id
                     && members.check(change).is_ok()
@@ -180,7 +182,8 @@ impl Node {
         }
     }
 
-    /// Records that a membership change is committed, whether it was accepted or refused.
+    /// Stops tracking a forwarded membership change once its entry is committed. This includes a change that has no
+    /// effect because it fails the checks that every member runs at commit time.
     pub(super) fn change_committed(&mut self, change: &Bytes) {
         let (id, _) = decode_change(change.clone());
         self.proposals.committed_change(id);

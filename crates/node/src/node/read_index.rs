@@ -7,7 +7,8 @@ use super::{Node, Role};
 use crate::reads::Asked;
 
 impl Node {
-    /// Returns the context for the request with this counter. It is unique across all members and their processes.
+    /// Returns the context of this process's read-index request number `counter`. The context is the request's id,
+    /// which Raft returns with the reply. It is unique across all members and their restarts.
     fn context(&self, counter: u64) -> [u8; 24] {
         let mut context = [0; 24];
         context[..8].copy_from_slice(&self.config.id.to_le_bytes());
@@ -16,7 +17,8 @@ impl Node {
         context
     }
 
-    /// Returns the counter in a context, or `None` if this process did not create the context.
+    /// Extracts the request number from a read-index context. Returns `None` if this process did not create the
+    /// context.
     fn counter_of(&self, context: &[u8]) -> Option<u64> {
         let counter = u64::from_le_bytes(*context.get(16..)?.first_chunk()?);
         (context == self.context(counter)).then_some(counter)
@@ -40,10 +42,11 @@ impl Node {
         }
     }
 
-    /// Sends a read-index request, for which the leader checks that a quorum still follows it. Every request, even a
-    /// retry, gets a new context. Raft confirms a request together with all requests queued before it. With a reused
-    /// context, a late heartbeat reply for the first attempt would thus confirm requests that are newer than that
-    /// reply.
+    /// Sends a read-index request. The leader answers it after a round of heartbeats shows that it still has a quorum.
+    ///
+    /// Every request, even a retry, gets a new context (request id). When heartbeat replies confirm a context, Raft
+    /// also confirms all requests queued before it. If a retry reused the context, a late reply to the first attempt
+    /// would confirm the requests queued in between, although that reply was sent before they arrived.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);
@@ -55,7 +58,8 @@ impl Node {
         self.reads.round_ended(ended, index);
     }
 
-    /// Passes the held read-index requests to Raft once this leader has committed an entry in its term.
+    /// Passes other members' read-index requests to Raft once this leader has committed an entry in its term. Until
+    /// then the leader does not know the true commit index, so the requests wait in `reads_held`.
     pub(super) fn release_reads_held(&mut self) {
         if !self.reads_held.is_empty() && self.role.leads && self.consensus.committed_in_term() {
             for (from, message) in std::mem::take(&mut self.reads_held) {

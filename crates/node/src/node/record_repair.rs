@@ -3,8 +3,8 @@
 //! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair` knows
 //! which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
-//! The member does not give up while it knows no leader. Its requests may be failing only because of a partition. It
-//! may also be the only member that can lead, which it can do once its records are repaired.
+//! Giving up puts the store into quarantine, so the member does not give up while it knows no leader. Its requests may
+//! be failing only because of a partition. The cluster may also need this member as its next leader.
 
 use super::Node;
 use crate::api::Effect;
@@ -56,8 +56,9 @@ impl Node {
             return;
         }
         if self.record_repair.asked == others.len() {
-            // Every member has been asked once, and records are still missing. If this member leads, try to hand over:
-            // entries that need these records cannot be applied here, but may be on another member.
+            // Every other member has been asked once, and records are still missing. If this member leads, transfer
+            // leadership (0 picks the best successor). This member cannot apply entries that need the broken records,
+            // but another member may be able to.
             self.transfer_leader(0);
         }
 
@@ -68,9 +69,9 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes another member's copies of the records to the store. If some are still missing afterwards,
-    /// `records_wanted` is called again and asks the next member at once. Once all members have been asked, the next
-    /// round waits for the election timeout of the last request.
+    /// Passes another member's copies of the broken records to the store. The driver then calls `records_wanted` with
+    /// the records that are still broken, and the next member is asked at once. After the last member of a round,
+    /// however, the next request waits until an election timeout has passed since the previous one.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

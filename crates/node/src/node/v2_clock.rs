@@ -51,7 +51,7 @@ impl V2Clock {
         Self { applied, ..Self::default() }
     }
 
-    /// Returns the time of day in seconds since 1970, or 0 before its first reading.
+    /// Returns the wall-clock time in seconds since 1970, or 0 if the driver has not reported that time yet.
     pub(super) fn unix_s(&self, now_ms: u64) -> i64 {
         self.time_of_day.map_or(0, |reading| reading.at(now_ms) / (1_000 * NS_PER_MS))
     }
@@ -62,8 +62,8 @@ impl V2Clock {
         self.expiry_index = 0;
     }
 
-    /// Converts the times in a change to the leader's clock. Returns `false` if the change must wait until this leader
-    /// has taken over the clock.
+    /// Sets the timestamp of a v2 write to the leader's v2 clock, and moves its deadline by the same amount, which
+    /// keeps the TTL. Returns `false` if the write must wait because `take_v2_clock` has not started that clock yet.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
 
@@ -77,7 +77,8 @@ impl V2Clock {
 }
 
 impl Node {
-    /// Lets a leader take over the clock as soon as its store has applied all earlier readings.
+    /// Starts a new leader's v2 clock from the last v2 time in the log, or from the wall clock if the log has none.
+    /// Does nothing until the store has applied all entries of earlier terms, since they may hold a later time.
     pub(super) fn take_v2_clock(&mut self, now_ms: u64) {
         if self.v2_clock.own.is_none() && self.feature_level >= FeatureLevel::V0_3 && self.is_store_current() {
             self.v2_clock.own = self.v2_clock.applied.or(self.v2_clock.time_of_day);
@@ -101,8 +102,8 @@ impl Node {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);
 
-        // Below feature level 3, each member writes its own wall-clock time into the log, so the leader uses its wall
-        // clock, too.
+        // Below feature level 3 there is no shared v2 clock: each member computes deadlines from its own wall clock. So
+        // the leader compares them with its wall clock, too.
         let has_clock = self.feature_level >= FeatureLevel::V0_3;
         let clock = if has_clock { self.v2_clock.own } else { self.v2_clock.time_of_day };
         let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };

@@ -3,8 +3,8 @@
 //! Log writes are asynchronous. This module tracks the writes in flight, and holds back the messages and entries that
 //! depend on them. It also decides how much of the log stays in memory and on disk.
 //!
-//! No entry after a snapshot is written before the store has installed that snapshot. A membership change is applied
-//! only after a commit index that covers it is durable.
+//! When a snapshot arrives from the leader, later entries are written to the log only after the store has installed the
+//! snapshot. A membership change is applied only after a commit index that covers it is durable.
 
 use super::Node;
 use crate::api::{CommittedEntry, Effect, Payload, Persist};
@@ -14,27 +14,28 @@ use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 use quorate_store::store::Position;
 
-/// While a follower catches up from a snapshot, the log in memory may grow to this multiple of its limit. Otherwise the
-/// entries written during the transfer would be dropped before it ends, and the follower would need one snapshot after
-/// another.
+/// While a follower catches up from a snapshot, the leader's log in memory may grow to this multiple of
+/// `log_bytes_max`. Without the extra room, the leader would drop the entries that it appends during the transfer
+/// before the follower can fetch them, and the follower would need one snapshot after another.
 const CATCH_UP_FACTOR: usize = 32;
-/// Size of the entries waiting for the disk above which a member accepts no more entries, bytes.
+/// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// Size of the committed but unapplied entries above which a member accepts no more entries, bytes. It is higher than
-/// [`BACKLOG_BYTES_MAX`], at which most client commands are refused, so that the exempt commands (lease renewals and
-/// revocations) still reach the log.
+/// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied. Most
+/// client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. The room between the two limits is for lease
+/// renewals and revocations, which are exempt from the lower one.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
 pub(super) struct Write {
     number: u64,
-    /// The newest Raft round that is durable once this write is.
+    /// Number of the newest `Round` (a `Ready` of the `raft` crate) that counts as persisted when this write completes.
     pub(super) round: u64,
-    /// The term that is durable once this write is.
+    /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
     /// Memory that the entries of this write take, bytes.
     bytes: usize,
-    /// The data to write, until it is passed to the driver. It stays here while the store installs a snapshot.
+    /// The data to write, or `None` once `release_writes` has sent it to the disk. The data waits here while the store
+    /// installs a snapshot.
     pub(super) persist: Option<Persist>,
     /// Messages to send once this write is durable.
     messages: Vec<RaftMessage>,
@@ -66,9 +67,11 @@ pub(super) struct StartLog {
 }
 
 impl Node {
-    /// Returns whether the disk or the store lags so much that more entries would only fill memory. Refusing entries
-    /// cannot deadlock, because both can work off their backlog without new ones. The backlog of a broken store does
-    /// not count: [`crate::apply`] bounds it, and the quorum may need this member to keep acknowledging entries.
+    /// Returns whether the disk or the store lags so much that more log entries would only fill memory. Refusing
+    /// entries cannot deadlock, because neither needs new entries to work off its backlog.
+    ///
+    /// Entries that wait for a quarantined store do not count. [`crate::apply`] limits their memory, and the quorum may
+    /// need this member to keep acknowledging entries.
     pub(super) fn is_overloaded(&self) -> bool {
         let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
         self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
@@ -90,7 +93,8 @@ impl Node {
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
-        // A committed membership change forces a write of the commit index; see `hand_out`.
+        // Force a write of the commit index if a membership change was committed. The change may be applied only after
+        // that index is on disk; `hand_out` explains why.
         let changes_members = round.committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
         if changes_members {
             self.hard_state_unwritten = Some(self.hard_state);
@@ -98,9 +102,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // The entries in `applies_held` are older than the snapshot, so the store must get them first. They
-                // need not wait for their write any longer, because installing the snapshot makes their effects
-                // durable.
+                // `applies_held` has committed entries that wait for their commit index to reach the disk. They are
+                // older than the snapshot, so the store must get them first. They can stop waiting, because installing
+                // the snapshot makes their effects durable.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -148,8 +152,8 @@ impl Node {
     }
 
     /// Writes the commit index to the log once it has been unchanged for a tick. Normally it is written together with
-    /// the next entry, but an idle cluster has none. After all members crash, a member that restarts alone has only
-    /// this index to know what is committed.
+    /// the next entry, but an idle cluster has no next entry. The write matters if all members crash and one restarts
+    /// alone: with no leader to ask, it can apply entries only up to the commit index on its disk.
     pub(super) fn write_commit(&mut self) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
         if commit != self.hard_state.commit || !self.writes.is_empty() || self.installing.is_some() {
@@ -216,8 +220,9 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // `Consensus::applied` caps the index at the durable end of the log. After a snapshot the store is ahead of
-        // that end until the snapshot's write completes, so report the applied index again.
+        // Report the applied index to Raft again. `Consensus::applied` ignores the part that is beyond the durable end
+        // of the log, and that end has just moved. The store can be beyond it, for example after it has installed a
+        // snapshot that the log has not recorded yet.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -237,10 +242,10 @@ impl Node {
 
     /// Releases the log entries that were kept for the receivers of snapshots, once per tick.
     ///
-    /// After its snapshot, a follower needs the entries that were written during the transfer. Its pin keeps them until
-    /// it has everything that was committed one tick ago. The pin is also dropped if the follower was removed, or has
-    /// been silent for two election timeouts. The entries after a newly built snapshot are kept for two election
-    /// timeouts as well, even if the snapshot is sent to no follower.
+    /// After its snapshot, a follower needs the entries that were written during the transfer. A `Pin` for that
+    /// follower stops `trim` from dropping them. The pin is removed when the follower has everything that was committed
+    /// one tick ago, has left the cluster, or has been silent for two election timeouts. The entries after a newly
+    /// built snapshot are kept for two election timeouts as well, even if the snapshot is sent to no follower.
     pub(super) fn unpin_snapshots(&mut self) {
         let consensus = &self.consensus;
         let ticks = self.ticks;
@@ -257,7 +262,8 @@ impl Node {
         self.snapshots.built.take_if(|built| ticks > built.tick + keep_ticks);
     }
 
-    /// Lets the driver recycle the part of the log that a checkpoint covers and that has been dropped from memory.
+    /// Releases old entries of the log on disk. An entry is released once the store's checkpoint includes it and the
+    /// log in memory has dropped it.
     pub(super) fn truncate_log(&mut self) {
         let up_to = self.checkpointed.min(self.consensus.first_index() - 1);
         if up_to > self.truncated {

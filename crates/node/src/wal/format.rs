@@ -11,7 +11,7 @@ use quorate_proto::quoratepb::{ConfState, LogEntry};
 
 /// The format version that this release writes. It also reads older versions.
 pub const FORMAT_VERSION: u32 = 2;
-/// The version whose frames carry no mark.
+/// The old format version, whose frames start with fixed bytes instead of a random number per segment (the mark).
 const UNMARKED_VERSION: u32 = 1;
 /// File offset of a segment's first frame. The header shares no disk sector with a frame, so a torn write of a frame
 /// cannot damage it.
@@ -20,7 +20,8 @@ pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// Frame number of the end mark: a frame without a body, which says that another segment follows.
+/// The frame number reserved for an end mark. An end mark is a frame without a body that closes a segment, and says
+/// that another segment follows.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
@@ -50,7 +51,7 @@ pub(super) struct SegmentHeader {
     pub(super) first_frame: u64,
     /// Length of the file. It is 0 if the segment comes from an older release that did not record the length.
     pub(super) file_bytes: u64,
-    /// The mark that starts each frame of the segment, or `None` in format version 1.
+    /// The random number (mark) that starts each frame of the segment, or `None` in format version 1.
     pub(super) mark: Option<u64>,
 }
 
@@ -122,7 +123,7 @@ fn is_sealed(bytes: &[u8]) -> bool {
 /// The fields that identify a frame and its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
-    /// The mark of the frame's segment.
+    /// The secret random number with which every frame of this segment starts.
     pub(super) mark: u64,
     /// File offset of the frame.
     pub(super) offset: u64,

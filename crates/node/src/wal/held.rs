@@ -35,13 +35,14 @@ impl Held {
         Ok(Self { segments, from: None, bytes_max: 0 })
     }
 
-    /// Returns whether a segment that the log releases should be held.
+    /// Returns whether to keep a segment for the backup when the log drops it. The segment must have entries that the
+    /// backup needs, and must not exceed the size limit by itself.
     pub(super) fn wants(&self, segment: &Sealed) -> bool {
         self.from.is_some_and(|from| segment.index_max >= from) && segment.file_bytes <= self.bytes_max
     }
 
-    /// Holds a segment by renaming it. As for any released segment, the caller must sync the folder before it releases
-    /// the next one.
+    /// Keeps a segment for the backup by renaming it to a `.held` file. The caller must sync the folder before it
+    /// removes the next segment from the log, so that a crash leaves no gap between the remaining segments.
     pub(super) fn take(&mut self, disk: &dyn Disk, folder: &str, path: &str, segment: Sealed) -> io::Result<()> {
         disk.rename(path, &format!("{folder}/{}", name(&segment)))?;
         self.segments.push_back(segment);
@@ -72,7 +73,8 @@ impl Held {
     }
 }
 
-/// Returns the file name of a held segment. The name includes the highest index, so that `find` need not read the file.
+/// Returns the file name of a held segment. The name includes the highest entry index in the segment, so that
+/// `Held::find` need not read the file.
 fn name(segment: &Sealed) -> String {
     format!("{:016x}-{:016x}{ENDING}", segment.sequence, segment.index_max)
 }

@@ -1,7 +1,8 @@
 //! Reads the committed entries in order for a continuous backup, while the log is being written.
 //!
-//! The reader changes nothing, and shares only the files with the writer, including the held segments. It returns only
-//! committed entries, which are the same on every member. It keeps back entries that a later leader may still replace.
+//! The reader changes nothing, and shares no memory with the writer. It reads the log's segment files, and the old
+//! segments that are held for the backup. It returns only committed entries, which are the same on every member. It
+//! keeps back entries that a later leader may still replace.
 
 use super::format::{
     FIRST_FRAME_OFFSET, FRAME_HEADER_BYTES, FrameHead, ReadRecord, SEGMENT_HEADER_BYTES, SegmentHeader, decode_frame,
@@ -81,7 +82,7 @@ impl Place {
     fn next_body(&mut self) -> io::Result<Option<Bytes>> {
         let mut body = self.find_body()?;
         if body.is_none() {
-            // The cached block may have been read before the frame was written.
+            // The cached bytes may have been read before the writer added the frame, so read the file again.
             self.block = Block::default();
             body = self.find_body()?;
         }
@@ -168,10 +169,12 @@ impl LogReader {
         let Some(place) = &mut self.place else { return Ok(false) };
         let mut records = place.next()?;
         if records.is_none() {
-            // Find the next segment that exists. Segments that were released and not held are skipped.
+            // This segment has no further frame, so look for the next segment file. Its number may not be consecutive,
+            // because the writer removes old segments unless they are held for the backup.
             let segments = segments(&*self.disk, &self.folder)?;
             let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
-            // The writer may have added a last frame to this segment just before it created the next one.
+            // Read the current segment once more. Since the first attempt, the writer may have added a last frame to it
+            // and then created the next segment.
             records = place.next()?;
             if records.is_none() {
                 self.place = Some(Place::open(&*self.disk, &self.folder, sequence, name)?);
@@ -202,7 +205,7 @@ impl LogReader {
                     self.next = entry.index;
                 }
                 self.entries.truncate((entry.index - self.next) as usize);
-                // Copy the bytes, so that one entry does not keep the whole block in memory.
+                // Copy the bytes, so that one entry does not keep the whole read buffer in memory.
                 let (data, context) = (Bytes::copy_from_slice(&entry.data), Bytes::copy_from_slice(&entry.context));
                 self.entries.push_back(LogEntry { data, context, ..entry });
             }
@@ -210,8 +213,9 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // This segment does not continue from the last entry that was read, so the segments in between were
-                    // deleted. Their entries may have replaced the buffered ones.
+                    // The record names the last entry before this segment, and the reader expected another one. If
+                    // segments in between were deleted, they may have replaced the buffered entries, so drop those. If
+                    // the reader is only skipping ahead to `self.next`, the call does nothing.
                     self.continue_after(index);
                 }
             }

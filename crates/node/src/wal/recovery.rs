@@ -32,7 +32,8 @@ pub(super) struct LogFiles {
     /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
     /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
-    /// Whether any record has been read. A position record sets the start of the log only if it is the first record.
+    /// Whether any record has been read. The `Position` record that opens each segment sets `recovered.start` only if
+    /// it is the first record read. Later ones are checked against the entries read so far.
     has_records: bool,
 }
 
@@ -103,9 +104,9 @@ pub(super) struct Salvaged {
 
 /// Reads the part of a damaged log that is useful to a store at `applied_index`.
 ///
-/// Each segment begins with its position in the log, so replay can skip earlier segments. If the store has already
-/// applied all entries of the damaged segments, the result is the log after those segments. Otherwise the result is the
-/// log before the first damage.
+/// Each segment begins with the index and term of the entry before it, so replay can start at any segment. If the store
+/// has already applied all entries of the damaged segments, the result is the log after those segments. Otherwise the
+/// result is the log before the first damage.
 pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
     let mut before_damage = None;
     let mut damage = None;
@@ -272,8 +273,9 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
 }
 
 /// Checks that the log really ends at `end`, by scanning the rest of the segment for valid frames. A frame is written
-/// only after the previous one is synced, so a later frame proves that the frame at `end` is damaged and not torn. An
-/// end mark (`SUCCEEDED`) proves that a newer segment existed and is missing.
+/// only after the previous one is synced. So a later frame proves that the frame at `end` was once complete: it is
+/// damaged, not torn by a crash. A frame numbered `SUCCEEDED` is written only when the next segment exists, so it
+/// proves that this newer segment is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
     let length = segment.bytes.len() as u64;
     for offset in (end..length).step_by(FRAME_ALIGNMENT as usize) {
@@ -293,9 +295,10 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 
 /// Returns whether a frame of format version 1 that lies `distance` bytes after the end of the log can be genuine.
 ///
-/// Version 1 frames lack the segment's secret random mark, so an old client value in a recycled segment file can look
-/// like a frame. Its position can rule it out. A genuine end mark (`SUCCEEDED`) directly follows the last frame. Any
-/// other genuine frame lies far enough away that all frames from `next_frame` up to it fit in between.
+/// Version 1 frames do not start with a secret random number, so an old client value in a recycled segment file can
+/// look like a frame. The distance exposes some of these. A genuine end mark (`SUCCEEDED`) directly follows the last
+/// frame. Before any other genuine frame, there must be room for at least the headers of the missing frames, which are
+/// those from `next_frame` up to `number`.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -369,9 +372,9 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // The entry lies at or before the start of the replayed log, so it overwrote an entry in an older segment.
-            // Segments are released only after the store has applied their entries. So the store already has this
-            // index, and the log can start here.
+            // This entry replaced one in an older segment, which is not being replayed. A segment is dropped only after
+            // the store has applied up to its highest index, so the store does not need this entry. The entries read so
+            // far belong to the replaced tail: discard them, and start the log just after this entry.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

@@ -250,7 +250,8 @@ impl Action for CampaignRequest {
     }
 }
 
-/// Returns the leader key of an election request, or an error if it is missing or empty.
+/// Returns the `LeaderKey` with which a client of the election API identifies its leadership. Fails if the request has
+/// none, or its key is empty.
 fn named(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))?;
     if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }

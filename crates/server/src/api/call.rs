@@ -23,7 +23,8 @@ static CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-vers
 
 /// The state of a call after its headers were read.
 pub(crate) enum Opened<B> {
-    /// The call has failed, or its reply is a stream that reads the client's messages itself.
+    /// The outcome is known already: an error, or the reply stream of a Watch or LeaseKeepAlive call. Such a stream
+    /// reads the client's further messages by itself.
     Done(Result<Reply, Status>),
     /// The call's only request message has not been read yet.
     Call(UnaryCall<B>),
