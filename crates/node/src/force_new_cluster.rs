@@ -63,8 +63,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
 
     // Leave a joint configuration, promote this member if it is a learner, and remove all others.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // `is_joint` stays true even if a later entry in the log has ended the joint configuration. A second entry that
-    // ends it does no harm, because it is applied as an empty entry.
+    // `is_joint` may be true although the log already has an entry that leaves the joint configuration, because the
+    // scan above ignores such entries. Leaving twice does no harm: the second entry is applied as an empty one.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));

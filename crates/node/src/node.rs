@@ -50,7 +50,7 @@ pub struct Node {
     feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
-    /// The time of the newest input.
+    /// The time at which the newest input was handled, on this member's steady clock, ms.
     now_ms: u64,
     /// The term in which this process started. Commands that were forwarded in that term or an earlier one are dropped,
     /// because this member may have proposed them before it restarted.
@@ -58,7 +58,7 @@ pub struct Node {
     role: Role,
     last_leader: u64,
     leader_changes: u64,
-    /// The status in the latest [`Effect::Status`].
+    /// The status that was last published with [`Effect::Status`].
     status_reported: Option<NodeStatus>,
     /// Index of the last entry that the store has applied.
     applied: u64,
@@ -66,17 +66,19 @@ pub struct Node {
     writes: VecDeque<Write>,
     /// Memory that the entries in `writes` take, bytes.
     writes_bytes: usize,
-    /// The number of the newest write.
+    /// The sequence number of the newest log write.
     write_number: u64,
-    /// The number of the newest durable write.
+    /// The sequence number of the newest log write that is durable.
     write_persisted: u64,
-    /// A changed hard state that the next write must include.
+    /// Raft's hard state (term, vote and commit index), if it has changed since the last log write. The next write must
+    /// include it.
     hard_state_unwritten: Option<HardState>,
-    /// The commit index at the last tick.
+    /// The commit index at the last tick. `write_commit` uses it to detect that the cluster is idle.
     commit_at_tick: u64,
-    /// The newest hard state.
+    /// Raft's current term, vote and commit index. They may not be durable yet.
     hard_state: HardState,
-    /// Committed entries that must not be applied until a write is durable; see [`Self::hand_out`].
+    /// Committed entries that are not passed to the store yet. A membership change waits here until the fact that it is
+    /// committed is durable, and later entries queue behind it. [`Self::hand_out`] explains why.
     applies_held: VecDeque<HeldEntries>,
     /// The Raft snapshot that the store is installing.
     installing: Option<SnapshotPoint>,
@@ -89,7 +91,8 @@ pub struct Node {
     alone_since: Option<u64>,
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
-    /// Sequence number of this process's latest read-index request. It makes the context of each request unique.
+    /// Sequence number of this process's latest read-index request. Raft matches replies to a request by a byte string,
+    /// its context, and this number makes that string unique.
     context_counter: u64,
     /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
     reads_held: BTreeMap<u64, RaftMessage>,
@@ -101,7 +104,7 @@ pub struct Node {
     record_repair: RecordRepair,
     /// Index of the store's newest durable checkpoint.
     checkpointed: u64,
-    /// The index in the latest [`Effect::TruncateLog`].
+    /// The index up to which the driver was last told to drop the write-ahead log, with [`Effect::TruncateLog`].
     truncated: u64,
 }
 
@@ -143,7 +146,8 @@ struct Snapshots {
     building: bool,
     /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
     pins: BTreeMap<u64, Pin>,
-    /// The commit index at the last tick.
+    /// The commit index at the last tick. A follower that has reached it counts as caught up, and is removed from
+    /// `pins`.
     committed: u64,
     /// The newest snapshot that was built.
     built: Option<BuiltSnapshot>,
@@ -165,7 +169,8 @@ impl Node {
         }
         hard_state.commit = hard_state.commit.max(store.applied_index).min(start_index + entries.len() as u64);
 
-        // If the recovered log was discarded, the first write records where the new log starts.
+        // If the recovered log lacked the store's last applied entry, `log_of_store` replaced it with an empty log that
+        // starts after that entry. The first write records this new start on disk.
         let mut writes = VecDeque::new();
         if is_replaced {
             let point = SnapshotPoint { index: start_index, term: start_term, conf_state: store.conf_state.clone() };
@@ -383,9 +388,10 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // While the published status has `is_newest`, client threads read the store without a read index. That is
-            // safe only while this member is alone. So publish the new status first, before a message lets another
-            // member commit entries or answer clients.
+            // While the published status has `is_newest` set, client threads serve linearizable reads without a
+            // read-index round. That is safe only while this member is the only one. So if the old status had the flag,
+            // put the new status first among the effects, ahead of any message that could let a new member answer
+            // clients.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -394,8 +400,8 @@ impl Node {
         std::mem::take(&mut self.effects)
     }
 
-    /// Returns whether an [`Input::Applied`] would cause effects at once. If not, the driver may delay that input and
-    /// deliver it together with the next one.
+    /// Returns whether some work waits for the store to apply more entries. If not, the code that drives the node need
+    /// not wake it for an [`Input::Applied`], and may deliver that input together with the next other input.
     pub fn awaits_applied(&self) -> bool {
         self.reads.awaits_applied()
             || self.proposals.awaits_applied()
@@ -437,7 +443,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // Resume forwarding, and time out the commands and reads that have waited too long.
+        // Forwarding of commands to the leader pauses after the leader has rejected some. End that pause, and time out
+        // the commands and reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
@@ -480,7 +487,8 @@ impl Node {
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
                 // The leader stepped down because it heard from no quorum for an election timeout. Clients could not
-                // renew leases during that time.
+                // renew leases during that time. Backdate `led_ms`, the last time at which leases could be renewed, so
+                // that `note_leader` or `recover_leases` later extends the leases by that time too.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -528,14 +536,15 @@ impl Node {
             Some(Kind::LeaseUpdateAck(ack)) => self.hear_lease_ack(from, ack),
             Some(Kind::DeadlinesRequest(request)) => self.hear_deadlines_request(now_ms, from, request),
             Some(Kind::DeadlinesReply(reply)) => self.hear_deadlines(now_ms, from, reply),
-            // The transport handles probes itself.
+            // A probe measures the round trip to a peer. The transport layer answers it, so the node has nothing to do.
             Some(Kind::Probe(_)) | None => {}
         }
     }
 
     fn hear_raft(&mut self, from: u64, message: RaftMessage) {
         match classify(&message) {
-            // A snapshot message counts only when it comes with its data, as `Input::SnapshotArrived`.
+            // Ignore a snapshot message that arrives without the store's files. A real snapshot arrives as
+            // `Input::SnapshotArrived`, after its files were received.
             MessageClass::Snapshot => return,
             // Raft drops a read-index request until the leader has committed an entry in its term, so hold it.
             MessageClass::ReadIndex if self.consensus.is_leader() && !self.consensus.committed_in_term() => {
@@ -549,7 +558,8 @@ impl Node {
             MessageClass::PreVote if self.consensus.leader() != 0 && self.consensus.leader() != from => {
                 self.failover.pre_vote = Some(PreVoteRequest { tick: self.ticks, from, message: message.clone() });
             }
-            // Back-pressure: drop the entries, and the leader sends them again later.
+            // Back-pressure: this member's disk or store is too far behind, so drop the entries. The leader sends them
+            // again later.
             MessageClass::Append if self.is_overloaded() => return,
             // `TimeoutNow` asks this member to take over as the leader. It declines if its disk or store hangs, or if
             // its store is broken.

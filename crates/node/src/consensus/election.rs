@@ -10,7 +10,8 @@ use raft::eraftpb::{Message, MessageType};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// Ticks between the timeouts of consecutive followers. An election within one data center takes less time.
+/// Followers time out one after another in the order of their ids, this many ticks apart. Within one data center, that
+/// is enough for the first follower to win before the second one campaigns.
 const STAGGER_TICKS: usize = 2;
 /// Exclusive upper bound on the wait before a campaign, in election timeouts.
 pub(super) const TIMEOUTS_MAX: usize = 3;
@@ -18,7 +19,7 @@ pub(super) const TIMEOUTS_MAX: usize = 3;
 /// The election state that a member keeps in addition to Raft's.
 pub(super) struct Election {
     random: StdRng,
-    /// The jitter that was drawn last.
+    /// The random addition to the election timeout that was drawn last.
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
@@ -100,8 +101,8 @@ impl Consensus {
     pub(crate) fn tick(&mut self, yields: bool) {
         self.repeats.tick();
         if self.is_leader() || (!yields && self.may_campaign()) {
-            // Raft draws its own random timeout whenever the term or the role changes, but reads it only in `tick`.
-            // Overwriting it here keeps runs deterministic.
+            // Raft draws its own election timeout from an unseeded generator whenever the term or the role changes, but
+            // reads it only in `tick`. Overwrite it just before that call, so that simulated runs are reproducible.
             let ticks = self.timeout_ticks();
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();
@@ -113,8 +114,8 @@ impl Consensus {
         }
     }
 
-    /// Returns whether the next tick ends the leader lease: the election timeout after the leader's last message,
-    /// during which a follower refuses to vote.
+    /// Returns whether this follower's leader will have been silent for a full election timeout at the next tick. Until
+    /// then the follower refuses to vote. Raft calls that period the leader lease; it is unrelated to clients' leases.
     pub(crate) fn is_leader_lease_ending(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()

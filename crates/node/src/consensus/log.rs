@@ -104,18 +104,19 @@ impl MemoryLog {
         }
     }
 
-    /// Offers a snapshot to followers.
+    /// Records a newly built snapshot, which Raft may send to followers that need entries older than this log.
     pub(crate) fn offer_snapshot(&mut self, point: SnapshotPoint) {
         self.snapshot_wanted.set(false);
         self.snapshot = Some(point);
     }
 
-    /// Stops offering the snapshot at `index`.
+    /// Forgets the snapshot at `index`, so that Raft does not send it to followers any more.
     pub(crate) fn withdraw_snapshot(&mut self, index: u64) {
         self.snapshot.take_if(|point| point.index == index);
     }
 
-    /// Returns whether a follower needs a newer snapshot than the offered one, and clears that flag.
+    /// Returns whether Raft has asked for a snapshot for a follower and found no suitable one, so that a new one must
+    /// be built. Clears that flag.
     pub(crate) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }

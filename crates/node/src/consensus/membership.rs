@@ -25,20 +25,21 @@ const SINGLE_STEP: u32 = 0;
 /// Raft's `ConfChangeTransition::Explicit`: the joint configuration lasts until an entry without steps ends it.
 const UNTIL_LEFT: u32 = 2;
 
-/// Whether the configuration is joint, and what the change means for this member.
+/// Whether Raft's configuration is joint, and whether this member remains a voter afterwards. A configuration is joint
+/// while a voter is being replaced: decisions then need majorities of both the old and the new voters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Joint {
     /// The configuration is not joint.
     #[default]
     No,
-    /// The configuration is joint, and this member is a voter in the new half.
+    /// The configuration is joint, and this member is one of the new voters.
     Stays,
-    /// The configuration is joint, and this member is not a voter in the new half.
+    /// The configuration is joint, and this member is not one of the new voters.
     Goes,
 }
 
 impl Joint {
-    /// Returns the state of the member `id` in this configuration.
+    /// Returns whether `conf_state` is joint and, if so, whether the member `id` is one of its new voters.
     pub(super) fn of(conf_state: &ConfState, id: u64) -> Self {
         match conf_state.voters_outgoing.is_empty() {
             true => Self::No,

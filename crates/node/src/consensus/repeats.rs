@@ -1,7 +1,8 @@
 //! Keeps the leader from resending a large append while the first copy is still in flight.
 //!
-//! While Raft probes a follower, it repeats the same append for each heartbeat reply. On a slow link the copies would
-//! take many times as long as the original, so they are suppressed with exponential back-off.
+//! While Raft searches for the last entry that a follower's log shares with the leader's (its probe state), it repeats
+//! the same append for each heartbeat reply. On a slow link the copies would queue up behind the original and delay all
+//! later entries, so they are suppressed with exponential back-off.
 
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeMap;
@@ -26,8 +27,8 @@ struct Sent {
 pub(super) struct Repeats(BTreeMap<u64, Sent>);
 
 impl Repeats {
-    /// Returns whether an append may be sent, and if so starts the next pause. `pause_ticks` is the length of the first
-    /// pause.
+    /// Returns whether an append may be sent. After a large append is sent, repetitions of it are refused for a pause.
+    /// The first pause lasts `pause_ticks`, and each further one twice as long, up to 16 times `pause_ticks`.
     pub(super) fn allows(&mut self, append: &RaftMessage, pause_ticks: usize) -> bool {
         if append.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= SMALL_BYTES_MAX {
             return true;
@@ -49,7 +50,8 @@ impl Repeats {
         }
     }
 
-    /// Ends the back-off for a follower, because the appends in flight to it have arrived or are lost.
+    /// Lets the next large append to `peer` go out at once. Called when the peer rejects an append or is unreachable,
+    /// because the earlier copy is then no longer in flight.
     pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

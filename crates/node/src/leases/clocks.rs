@@ -1,8 +1,9 @@
 //! The deadline of each lease, on this member's steady clock.
 //!
-//! A deadline here is never earlier than the one set by a renewal that this member has acknowledged. If the member does
-//! not know a lease's deadline, it counts a full TTL from the moment at which it learns of the lease. The exception is
-//! the first start after an import from etcd, which uses the time that each lease had left in etcd.
+//! A lease must not expire early, so a deadline here errs on the late side: it covers every renewal that this member
+//! has acknowledged. If the member does not know a lease's deadline, it counts a full TTL from the moment at which it
+//! learns of the lease. The exception is the first start after an import from etcd, which uses the time that each lease
+//! had left in etcd.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
@@ -18,10 +19,11 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// The store's sequence number for the lease's grant or latest logged renewal. See
-    /// [`quorate_store::meta::lease::Lease::renewals`].
+    /// The sequence number that the store gave to the lease's grant, or to its latest renewal that went through the
+    /// log. Despite the name, it is not a count. See [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
-    /// The sequence number of the lease's newest change in the leader's [`Order`].
+    /// The sequence number of the newest change of this deadline, and its key in `Order::by_sequence`. Only a leader
+    /// uses it, to find the deadlines that a follower lacks.
     sequence: u64,
 }
 
@@ -180,8 +182,9 @@ impl LeaseClocks {
         }
     }
 
-    /// Drops the deadlines in `ahead` that have passed, or whose grant the store has applied in the meantime. Without
-    /// this, `ahead` would grow without bound while the store hangs.
+    /// Prunes `ahead`, the deadlines that the leader sent for grants that the local store had not applied yet. Drops
+    /// those that have passed, and those whose grant has been applied since. Otherwise `ahead` would grow without bound
+    /// while the store hangs.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }
@@ -189,7 +192,8 @@ impl LeaseClocks {
     /// Returns as many deadlines as fit into one message, in ascending order of id from `first_id`. Also returns the id
     /// at which the next page begins, if there is one.
     pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
-        // Take one more than fits from each map, so that the first id of the next page is included.
+        // A page merges the deadlines of applied leases (`by_id`) with those of grants that are not applied yet
+        // (`ahead`). Take one item more than a page holds from each map, to learn the first id of the next page.
         let take = ITEMS_PER_MESSAGE_MAX + 1;
         let applied = self.by_id.range(first_id..).take(take);
         let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));
@@ -202,13 +206,14 @@ impl LeaseClocks {
         (merged.into_values().take(ITEMS_PER_MESSAGE_MAX).collect(), next_id)
     }
 
-    /// Builds the leader's indexes, which are maintained until [`Self::end_order`].
+    /// Starts to index the leases by deadline and by order of change, which only a leader needs. The indexes are kept
+    /// up to date until [`Self::end_order`].
     pub(super) fn begin_order(&mut self) {
         self.order = Some(Order::default());
         self.reorder();
     }
 
-    /// Drops the leader's indexes.
+    /// Drops the indexes by deadline and by order of change, which only a leader needs.
     pub(crate) fn end_order(&mut self) {
         self.order = None;
     }
@@ -225,13 +230,15 @@ impl LeaseClocks {
         order.by_deadline = self.by_id.iter().map(|(&id, clock)| (clock.deadline_ms, id)).collect();
     }
 
-    /// Returns the sequence number of the leader's newest change.
+    /// Returns the newest sequence number that this leader has allocated, or 0 if this member does not serve leases as
+    /// the leader. Each change of a deadline and each reply to a lease request takes the next number.
     pub(super) fn sequence(&self) -> u64 {
         self.order.as_ref().map_or(0, |order| order.sequence)
     }
 
-    /// Allocates a sequence number without changing a deadline. When a quorum acknowledges this number, the leader
-    /// knows that the quorum still follows it.
+    /// Allocates a sequence number for the reply to a lease request, without changing a deadline. The reply is sent
+    /// once a quorum has acknowledged this number. That proves that the quorum has all earlier deadline changes, and
+    /// that it still followed this leader after the request arrived.
     pub(super) fn next_sequence(&mut self) -> u64 {
         let order = self.order.as_mut().expect("only a leader that has recovered serves requests");
         order.sequence += 1;
@@ -251,8 +258,8 @@ impl LeaseClocks {
         (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
     }
 
-    /// Returns the id and the store's sequence number (`renewals`) of a lease whose deadline has passed. The lease is
-    /// not returned again until its deadline is set again.
+    /// Takes one lease whose deadline has passed out of the leader's expiry queue. Returns its id and its `renewals`
+    /// number, which the `LeaseExpire` command must carry. The lease re-enters the queue when its deadline is next set.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
         let &(_, id) =

@@ -12,13 +12,14 @@ use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, Le
 /// [`LeaseClocks`].
 #[derive(Debug)]
 pub(crate) struct LeaseCopy {
-    /// Identifies this copy. A new name makes the leader send all deadlines.
+    /// A random id of this follower's copy of the deadlines. When the leader sees a new id, it sends all deadlines.
     name: u64,
     term: u64,
     /// The sequence number up to which all updates have been applied.
     received: u64,
-    /// The leader's sequence number when this copy last caught up fully. Each lease's deadline here is at least as late
-    /// as the leader's was then. It lags behind `received` while the leader has more changes to send.
+    /// The sequence number of the newest update after which the leader had nothing more to send. This copy then held
+    /// every deadline that the leader held. While the follower works through a backlog of updates, `received` advances
+    /// and this number does not.
     complete: u64,
     /// The start time of this process, or `None` once a leader has sent it all deadlines. Until then, this member may
     /// lack renewals that it acknowledged before its restart, because deadlines are kept only in memory.
@@ -31,12 +32,13 @@ impl LeaseCopy {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// Creates the empty copy of a member's first process, which cannot have forgotten a renewal.
+    /// Like [`Self::new`], but for a member's first start after an import from etcd. The member has not run before and
+    /// cannot have lost renewals in a restart, so a new leader need not extend leases on its account.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
 
-    /// Returns the name of the copy, which the follower reports in each heartbeat reply.
+    /// Returns the id of this follower's copy of the deadlines. The follower reports it in each heartbeat reply.
     pub(crate) fn name(&self) -> u64 {
         self.name
     }
@@ -53,8 +55,8 @@ impl LeaseCopy {
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Applies an update from the leader of the current term. Returns the acknowledgement, or `None` if the update is
-    /// for a different copy.
+    /// Applies a deadline update from the leader of the current term, unless it is out of sequence. Returns the
+    /// acknowledgement, or `None` if the update is addressed to another `name`, such as the one before a restart.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,

@@ -18,7 +18,8 @@ const EXPIRIES_MAX: usize = 1_000;
 /// Delay before an expiry is proposed again if it had no effect, for example under a CORRUPT alarm, ms.
 const EXPIRY_RETRY_MS: u64 = 500;
 
-/// The sender of a lease request: a member, and the run of its process that waits for the reply.
+/// The sender of a lease request: a member's id, and the random id of its process. The process id lets a restarted
+/// member ignore replies to requests from before the restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Asker {
     pub(crate) member: u64,
@@ -33,7 +34,8 @@ enum Phase {
     Serving,
 }
 
-/// A reply that may be sent once a quorum has acknowledged `sequence`.
+/// A reply to a lease request. It is held back until a quorum has acknowledged the leader's deadline updates up to the
+/// sequence number `sequence`.
 #[derive(Debug)]
 struct Unconfirmed {
     sequence: u64,
@@ -56,13 +58,14 @@ pub(crate) struct LeaseLeader {
     streams: BTreeMap<u64, Stream>,
     /// Requests that wait for the next call of [`Self::serve`].
     arrived: Vec<(Asker, LeaseRequest)>,
-    /// Requests that wait for the store to apply a change of their lease. They have a separate limit, so that they
-    /// cannot crowd out requests for other leases.
+    /// Requests that wait for the store to apply a grant, revocation or expiry of their lease. This queue's length is
+    /// limited separately from `arrived`, so that they cannot crowd out requests for other leases.
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// A follower whose deadlines are complete up to this sequence number has every renewal that was acknowledged to a
-    /// client, in this term or an earlier one.
+    /// The sequence number of the newest reply that was sent, or the newest number at the end of the recovery if none
+    /// was sent yet. A follower that has all deadline changes up to this number has every renewal that was acknowledged
+    /// to a client, in this term or an earlier one.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -92,13 +95,14 @@ impl LeaseLeader {
         }
     }
 
-    /// Returns whether the recovery has yet to begin.
+    /// Returns whether this new leader has not yet begun the recovery, in which it collects a quorum's lease deadlines.
     pub(crate) fn awaits_recovery(&self) -> bool {
         matches!(self.phase, Phase::Elected)
     }
 
-    /// Starts the recovery. The store must have applied all entries of earlier terms, so that it knows every lease and
-    /// member. `asked` lists the other voters, which may know later deadlines.
+    /// Starts the recovery, in which a new leader collects a quorum's lease deadlines. The store must have applied all
+    /// entries of earlier terms, so that it knows every lease and member. `asked` lists the other voters, which may
+    /// know later deadlines.
     pub(crate) fn begin_recovery(&mut self, own_id: u64, asked: Vec<u64>) {
         assert!(self.awaits_recovery(), "a leader recovers only once in its term");
         self.phase = Phase::Recovering(Recovery::new(own_id, asked));
@@ -118,7 +122,8 @@ impl LeaseLeader {
         }
     }
 
-    /// Returns whether the recovery is complete.
+    /// Returns whether this leader serves lease requests. It does so once it has recovered the deadlines after its
+    /// election.
     pub(crate) fn is_serving(&self) -> bool {
         matches!(self.phase, Phase::Serving)
     }
@@ -139,12 +144,12 @@ impl LeaseLeader {
         }
     }
 
-    /// Drops the streams of members that were removed.
+    /// Stops sending deadline updates to members that were removed from the cluster.
     pub(crate) fn retain_members(&mut self, is_member: impl Fn(u64) -> bool) {
         self.streams.retain(|&id, _| is_member(id));
     }
 
-    /// Records a follower's acknowledgement.
+    /// Records a follower's acknowledgement of a deadline update, unless it is from another term.
     pub(crate) fn hear_ack(&mut self, from: u64, ack: LeaseUpdateAck, clocks: &LeaseClocks) {
         if let Some(stream) = self.streams.get_mut(&from).filter(|_| ack.term == self.term) {
             stream.acknowledged(ack, clocks.sequence());
@@ -190,8 +195,8 @@ impl LeaseLeader {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }
 
-    /// Serves the queued requests. Requests that must wait for the store are kept, up to `max` of them. `commit` is the
-    /// commit index, beyond which no member has applied entries.
+    /// Serves the queued renewals and TTL queries. A request that must wait for the store moves to `blocked`, or is
+    /// dropped if `max` requests wait there already. `commit` is Raft's commit index.
     pub(crate) fn serve(&mut self, now_ms: u64, commit: u64, max: usize, clocks: &mut LeaseClocks) {
         if !self.is_serving() {
             return;
@@ -200,8 +205,9 @@ impl LeaseLeader {
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
             // If a grant or revocation of this lease is committed but not applied here, the request must wait: another
-            // member may already have applied it and told a client. No client knows of an uncommitted change, so the
-            // request may take effect before it. A renewal also waits for the outcome of a proposed expiry.
+            // member may already have applied it and told a client. An uncommitted grant or revocation causes no wait,
+            // because no client knows its outcome yet, so the request can be ordered before it. If the lease's expiry
+            // is proposed, a renewal also waits until that expiry is applied.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
             if is_changed || (renews && self.expiring.contains(&id)) {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_MAX: u64 = 16;
 
-/// The next page to request from one voter.
+/// The next page of lease deadlines to request from one voter, and when to send or repeat that request.
 #[derive(Debug)]
 struct Wanted {
     first_id: i64,
@@ -24,7 +24,7 @@ impl Wanted {
     }
 }
 
-/// The state of a recovery in progress.
+/// A new leader's progress in collecting the lease deadlines of the other voters.
 #[derive(Debug)]
 pub(super) struct Recovery {
     wanted: BTreeMap<u64, Wanted>,
@@ -56,7 +56,9 @@ impl Recovery {
         for deadline in reply.deadlines {
             clocks.extend(now_ms, deadline.id, deadline.remaining_ms);
         }
-        // The voter restarted and may have forgotten renewals. Assume that every lease was renewed when it started.
+        // The voter restarted `ago_ms` ago and lost the deadlines in its memory, and no leader has sent it all of them
+        // since. It may have acknowledged any renewal just before the restart, so treat every lease as renewed at that
+        // moment.
         if let Some(ago_ms) = reply.uninformed_ms {
             clocks.assume_renewed(now_ms, ago_ms);
         }

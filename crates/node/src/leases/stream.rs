@@ -23,7 +23,8 @@ pub(super) struct Stream {
     /// The sequence number at which the follower was last fully up to date: it holds each deadline that the leader had
     /// at that point, or a later one. Unlike `received`, it stays put while the follower catches up.
     pub(super) complete: u64,
-    /// Whether the follower is catching up. If so, the next update does not wait for a tick.
+    /// Whether the follower is catching up on a backlog of changes. If so, the next update is sent as soon as possible.
+    /// Otherwise changes gather until the next tick, unless a reply to a client waits for them.
     is_behind: bool,
 }
 
@@ -33,7 +34,9 @@ impl Stream {
         Self { copy, is_behind: true, ..Self::default() }
     }
 
-    /// Returns the next update to send, if any. `awaited` is the highest sequence number that a caller waits for.
+    /// Returns the next deadline update for this follower, if one is due. `awaited` is the sequence number that a
+    /// quorum must acknowledge before the newest waiting reply can go to its client. Changes up to it are sent without
+    /// waiting for a tick.
     pub(super) fn next(
         &mut self,
         now_ms: u64,
@@ -48,8 +51,9 @@ impl Stream {
         let (deadlines, through) = if is_wanted && after - self.received < WINDOW {
             clocks.changed_after(now_ms, after)
         } else if is_tick && self.complete < after {
-            // The follower has not confirmed all updates. Send an empty one: the reply either reports a gap, if an
-            // update was lost, or replaces a lost acknowledgement.
+            // The follower has not acknowledged everything that was sent. Send an empty update to make it answer again.
+            // If an update was lost, the answer reports the gap. If only an acknowledgement was lost, the answer
+            // replaces it.
             (Vec::new(), after)
         } else {
             return None;

@@ -92,15 +92,15 @@ impl Node {
         }
 
         if let Some(PreVoteRequest { from, message, .. }) = asked {
-            // Once the leader is forgotten, client requests wait for the new leader instead of being forwarded to the
-            // old one and lost.
+            // The leader has been silent for an election timeout, so forget it and answer the saved pre-vote request.
+            // Client requests then wait for a new leader, instead of being forwarded to the old one and lost.
             self.consensus.forget_leader();
             self.consensus.step(from, message);
         }
     }
 
-    /// Returns this member's place in the order of campaigns: the number of voters that have a lower id and are not
-    /// gone.
+    /// Returns how many voters should campaign before this member: those that have a lower id, except for voters whose
+    /// address refuses connections.
     fn failover_rank(&self) -> u64 {
         let before = |&voter: &u64| voter < self.config.id && !self.failover.gone.contains(&voter);
         self.consensus.other_voters().into_iter().filter(before).count() as u64
@@ -132,8 +132,9 @@ impl Node {
         self.campaign_later();
     }
 
-    /// Schedules a campaign for after every other voter has had its turn. The campaign is cancelled if a leader appears
-    /// first.
+    /// Schedules a campaign late enough that every other voter can campaign first. Voters campaign one tick apart in
+    /// the order of their ids, so the delay is one tick per voter plus this member's rank. The campaign is cancelled if
+    /// a leader appears first.
     ///
     /// A leader also calls this when a message with a higher term makes it step down. The sender may lack entries that
     /// the former leader has, and then cannot get its vote. So the former leader campaigns soon, instead of leaving the

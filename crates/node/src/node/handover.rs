@@ -11,24 +11,27 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// How often a leadership transfer is restarted after a timeout if the successor still lacks log entries.
+/// Maximum number of times that a leadership transfer is restarted after a timeout while the successor still lacks log
+/// entries.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
-/// How often a leadership transfer is restarted in total. Each restart gives the successor another election timeout.
+/// Maximum number of times that one leadership transfer is restarted, even if the successor has caught up. Each restart
+/// gives the successor another election timeout.
 const EXTENSIONS_MAX: u32 = 3;
 
 /// The state of stall detection and of the current leadership transfer.
 #[derive(Default)]
 pub(super) struct Handover {
-    /// Tracks the number of the newest durable write while writes are pending.
+    /// Detects a hanging disk: writes are pending, but the sequence number of the newest durable write does not
+    /// advance.
     disk: Progress,
-    /// Tracks the applied index while entries wait to be applied.
+    /// Detects a hanging store: entries wait to be applied, but the applied index does not advance.
     store: Progress,
     /// Ticks for which the disk or the store has made no progress, whichever is longer.
     stalled_ticks: u64,
     /// The followers' newest replies to heartbeats.
     followers: BTreeMap<u64, Follower>,
     probe: Option<Probe>,
-    /// How often the current leadership transfer has been extended.
+    /// How many times `extend_transfer` has restarted the current leadership transfer.
     extensions: u32,
 }
 
@@ -44,7 +47,8 @@ struct Follower {
 struct Probe {
     index: u64,
     tick: u64,
-    /// Whether this probe has already led to a transfer.
+    /// Whether a leadership transfer to a follower that applied this entry was already started. Another attempt needs a
+    /// new probe.
     is_used: bool,
 }
 
@@ -68,7 +72,7 @@ impl Progress {
 }
 
 impl Handover {
-    /// Forgets the followers' replies and the probe after a change of leader or term.
+    /// Forgets the followers' heartbeat replies and any search for a successor, after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.followers.clear();
         self.probe = None;
@@ -125,10 +129,11 @@ impl Node {
 
     /// Restarts a transfer that Raft has aborted, if the successor is still likely to take over.
     ///
-    /// Raft aborts a transfer after one election timeout, but a slow successor may need that long just to catch up. A
-    /// successor that has caught up is probably a candidate already, and is syncing its own vote. After an abort the
-    /// leader would append entries again. The successor's higher term would then depose the leader, but its log would
-    /// be too short to win the election. Restarting the transfer keeps the leader from appending.
+    /// Raft aborts a transfer after one election timeout, but a slow successor may need that long just to catch up.
+    /// Once it has caught up, it has probably begun its election and is syncing its own vote. If the transfer stayed
+    /// aborted, the leader would append entries again. The successor would then depose the leader with its higher term,
+    /// but lack those entries and lose the election. Restarting the transfer prevents this, because a leader appends
+    /// nothing during a transfer.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
@@ -155,8 +160,9 @@ impl Node {
             return;
         }
 
-        // Replace an old probe, because a follower that applied it may have stalled since. But keep it while it is
-        // uncommitted: no follower could apply a later probe before this one.
+        // The probe is an empty entry that shows which followers can still apply entries. Replace an old probe, because
+        // a follower that applied it may have stalled since. But keep it while it is uncommitted: no follower could
+        // apply a later probe before this one.
         let age_max = 4 * self.config.election_ticks as u64;
         let commit = self.consensus.commit();
         self.handover.probe.take_if(|probe| self.ticks >= probe.tick + age_max && commit >= probe.index);

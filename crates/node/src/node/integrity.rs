@@ -18,7 +18,8 @@ use quorate_proto::quoratepb::{DigestCheck, DigestReport, RaftMessage, RepairReq
 use quorate_store::auth::cluster_caller;
 use std::collections::BTreeMap;
 
-/// The message type that accompanies a store sent for a repair. Raft has no such type and never sees these messages.
+/// The `message_type` of a snapshot that is sent to replace another member's broken store. It is not one of Raft's
+/// types, and these messages are never passed to Raft.
 const REPAIR: u32 = 1_000;
 /// How long a member waits for a replacement store before it asks the next member, in election timeouts. A small store
 /// arrives within this time. If a large store is still arriving, the member that asked refuses the second transfer.
@@ -38,16 +39,20 @@ pub(super) struct Integrity {
     ask_tick: u64,
     /// Number of repair requests sent so far. It selects the next member to ask.
     asked: usize,
-    /// Whether [`Effect::NoRepairSource`] has been reported.
+    /// Whether this member has already reported, with [`Effect::NoRepairSource`], that no other member can supply a
+    /// replacement for its broken store.
     is_given_up: bool,
-    /// The members that requested this member's store, each with the index that the store must have applied.
+    /// The members that want a copy of this member's store to replace their broken one. The value is the requester's
+    /// applied index, which the copy must have reached.
     askers: BTreeMap<u64, u64>,
-    /// Index of the newest committed entry that may change the state. Digest checks and digest reports do not count.
+    /// Index of the newest committed entry that may change the store's data. A leader uses it to skip digest rounds
+    /// (comparisons of the members' data) while nothing changes. So the entries of those rounds do not count.
     changed_at: u64,
     rounds: Rounds,
 }
 
-/// The state from which a leader decides when to start a digest round.
+/// The state from which a leader decides when to start a digest round, in which all members report a hash of their data
+/// for comparison.
 #[derive(Default)]
 struct Rounds {
     next_ms: u64,
@@ -58,7 +63,7 @@ struct Rounds {
     lagging: Vec<u64>,
 }
 
-/// Returns whether the message accompanies a store that was sent for a repair.
+/// Returns whether the message announces a snapshot that replaces a broken store, as opposed to a Raft snapshot.
 pub(super) fn is_repair(message: &RaftMessage) -> bool {
     message.message_type == REPAIR
 }
@@ -86,7 +91,8 @@ impl Node {
         self.integrity.changed_at = index;
     }
 
-    /// Proposes a report of this member's digest for the round that started at `index`.
+    /// Proposes a report of `digest`, the hash of this member's data at the log entry `index`. Members compare these
+    /// reports to detect a store that differs from the others.
     pub(super) fn report_digest(&mut self, now_ms: u64, index: u64, digest: u64) {
         let report = DigestReport { member_id: self.config.id, index, digest };
         self.proposals.add_own(now_ms, Operation::DigestReport(report), None);
@@ -103,7 +109,8 @@ impl Node {
         self.tick_store_repair(now_ms);
     }
 
-    /// Starts a digest round if this member leads and the interval has passed.
+    /// Proposes a `DigestCheck` if this member leads and the configured interval has passed. Each member that applies
+    /// it reports a hash of its data, so that the hashes can be compared. This is called a digest round.
     fn open_round(&mut self, now_ms: u64) {
         let interval_ms = self.config.digest_interval_ms;
         let commit = self.consensus.commit();
@@ -117,7 +124,8 @@ impl Node {
         }
         rounds.next_ms = now_ms.saturating_add(interval_ms);
 
-        // Skip the round if the state has not changed since the previous one, unless a lagging member has caught up.
+        // Compare the members' digests only if the data may have changed since the previous round, or if a member that
+        // lagged then has caught up. That member may have skipped the previous round by installing a snapshot.
         let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
@@ -128,7 +136,8 @@ impl Node {
         }
     }
 
-    /// Keeps this member's alarm in line with the state of its store, and requests a replacement for a broken store.
+    /// Proposes to raise this member's CORRUPT alarm if its store is broken, and to clear the alarm if the store is
+    /// intact. Also requests a replacement for a broken store.
     fn tick_store_repair(&mut self, now_ms: u64) {
         let election_ticks = self.config.election_ticks as u64;
         if self.integrity.is_broken != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
@@ -165,7 +174,7 @@ impl Node {
     }
 
     /// Requests a replacement store: from the leader first, and from the next member on each further call. If this
-    /// member leads, it also hands over, because it cannot serve its clients.
+    /// member leads, it also transfers leadership, because it cannot serve clients from a broken store.
     fn ask_for_repair(&mut self) {
         let others = self.others_leader_first();
         if others.is_empty() {

@@ -33,8 +33,8 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Only an import from etcd sets `remaining_s`, and only the first process after the import sees it. So if it is
-        // set, there was no earlier process whose in-memory renewals this one could have lost.
+        // `remaining_s` is the time that a lease had left when it was imported from etcd. It is set only in a folder on
+        // which no member has run yet. So if it is set, this member cannot have lost in-memory renewals in a restart.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -47,8 +47,8 @@ fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterat
 }
 
 impl Node {
-    /// Returns whether renewals are replicated in memory. Below feature level 3 every renewal is a log entry, and the
-    /// leader may run a release that does not know the lease messages.
+    /// Returns whether renewals bypass the log and are replicated in memory. Below feature level 3, some members may
+    /// run an older release that does not know the messages for this, so every renewal is a log entry.
     fn renews_in_memory(&self) -> bool {
         self.feature_level >= FeatureLevel::V0_3
     }
@@ -62,8 +62,8 @@ impl Node {
         has_begun || clocks.is_empty() || !self.renews_in_memory()
     }
 
-    /// Records that a leader is serving. If there was none for more than an election timeout, extends all leases by
-    /// that time, because clients could not renew them.
+    /// Records that the cluster has a leader that can renew leases. If this member knew of no such leader for more than
+    /// an election timeout, extends all leases by the length of that gap, because clients could not renew them.
     pub(super) fn note_leader(&mut self, now_ms: u64) {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
@@ -81,7 +81,8 @@ impl Node {
         self.leases.callers.resend(u64::MAX);
     }
 
-    /// Queues the lease requests of local callers. Below feature level 3, a query for the remaining time is answered
+    /// Queues the renewals and TTL queries of this member's clients, to be sent to the leader. While renewals go
+    /// through the log (below feature level 3), every member tracks all deadlines itself, so a TTL query is answered
     /// locally.
     pub(super) fn ask_leases(&mut self, now_ms: u64, requests: Vec<LeaseRequest>) {
         let (mut replies, mut refused) = (Vec::new(), Vec::new());
@@ -148,8 +149,8 @@ impl Node {
         }
     }
 
-    /// Drives a new leader's recovery: starts it once the store is current, and ends it once a quorum has sent its
-    /// deadlines.
+    /// Drives the recovery, in which a new leader collects the lease deadlines of the other voters. It starts once the
+    /// store has applied all entries of earlier terms, and ends once a quorum has sent its deadlines.
     fn recover_leases(&mut self, now_ms: u64) {
         let is_current = self.is_store_current();
         let is_needed = self.renews_in_memory();
@@ -214,9 +215,10 @@ impl Node {
         }
     }
 
-    /// Returns whether a quorum of the current voters has every acknowledged renewal. A membership change waits for
-    /// this. Each quorum after the change overlaps each quorum of the current voters, so a later leader finds these
-    /// renewals. It need not overlap a quorum of an older configuration.
+    /// Returns whether a quorum of the current voters has every acknowledged renewal. Membership changes wait until
+    /// this holds. A new leader recovers the deadlines from one quorum, which must include a member that has each
+    /// renewal. Quorums are sure to overlap across one membership change, but not across two, so the renewals must
+    /// reach a current quorum before each change.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
@@ -247,8 +249,9 @@ impl Node {
         }
     }
 
-    /// Returns whether this member is a follower in `term` and that term is durable. Only the leader of a term sends
-    /// updates and deadline requests in it, so the sender needs no check.
+    /// Returns whether this member is a follower in `term` and has that term on disk, so that it may answer lease
+    /// messages of that term. Callers need not check the sender: only the term's leader sends `LeaseUpdate` and
+    /// `DeadlinesRequest`.
     fn follows_in(&self, term: u64) -> bool {
         !self.role.leads && self.consensus.term() == term && self.durable_term == term
     }
