@@ -33,7 +33,22 @@ impl Moment {
     /// `2006-01-02T15:04:05.999999Z`, always six digits.
     pub fn for_line(self) -> String {
         let (hour, minute, second, microseconds) = self.0.as_hms_micro();
-        format!("{}T{hour:02}:{minute:02}:{second:02}.{microseconds:06}Z", self.date())
+        let (year, month, day) = self.0.to_calendar_date();
+
+        // Every line of the audit log has a time, and `format!` would cost as much as the rest of that line.
+        let mut text = String::with_capacity(27);
+        let mut put = |number: u32, digits: u32, after: char| {
+            text.extend((0..digits).rev().map(|place| char::from(b'0' + (number / 10_u32.pow(place) % 10) as u8)));
+            text.push(after);
+        };
+        put(year.unsigned_abs(), 4, '-');
+        put(u8::from(month).into(), 2, '-');
+        put(day.into(), 2, 'T');
+        put(hour.into(), 2, ':');
+        put(minute.into(), 2, ':');
+        put(second.into(), 2, '.');
+        put(microseconds, 6, 'Z');
+        text
     }
 
     /// `2006-01-02T15-04-05.999`: sorts by time.

@@ -2,12 +2,14 @@
 
 use super::ranking::add;
 use super::windows::Tables;
+use bytes::Bytes;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use parking_lot::Mutex;
 use quorate_net::load::Opened;
+use quorate_proto::Message;
 use quorate_proto::quoratepb::activity_request::By;
-use quorate_proto::quoratepb::{Connection, Counts};
+use quorate_proto::quoratepb::{Author, Connection, Counts};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -30,12 +32,31 @@ pub(super) fn shortened(text: &str, bytes_max: usize) -> &str {
     (0..=bytes_max).rev().find_map(|end| text.get(..end.min(text.len()))).unwrap_or_default()
 }
 
+/// Returns the encoded author of a write.
+pub(crate) fn encode_author(user: Option<&Arc<str>>, socket: Option<SocketAddr>, unix_s: i64) -> Bytes {
+    let ip = match socket.map(|socket| socket.ip()) {
+        Some(IpAddr::V4(ip)) => ip.octets().to_vec(),
+        Some(IpAddr::V6(ip)) => ip.octets().to_vec(),
+        None => Vec::new(),
+    };
+    let user = user.map_or("", |user| short_name(user)).to_owned();
+    let port = socket.map_or(0, |socket| socket.port().into());
+    Author { unix_s, user, ip: ip.into(), port, ..Author::default() }.encode_to_vec().into()
+}
+
+/// The author of a connection's newest write. Further writes of that user in that second share its bytes.
+struct LastAuthor {
+    user: Option<Arc<str>>,
+    unix_s: i64,
+    encoded: Bytes,
+}
+
 /// The record of a connection. It is attached to the connection's [`Opened`].
 pub(crate) struct Client {
     /// Unique in the cluster, with a very high probability.
     pub(crate) id: u64,
     /// `None` for a Unix socket.
-    pub(crate) socket: Option<SocketAddr>,
+    socket: Option<SocketAddr>,
     address: Box<str>,
     pub(crate) watchers: AtomicU64,
     /// Whether it has made a call that a block would refuse.
@@ -45,6 +66,7 @@ pub(crate) struct Client {
     /// The `User-Agent` of its first request.
     library: OnceLock<Box<str>>,
     state: Mutex<State>,
+    author: Mutex<Option<LastAuthor>>,
     /// The rankings that this connection adds to.
     tables: Arc<Mutex<Tables>>,
 }
@@ -79,6 +101,7 @@ impl Client {
             opened_unix_s,
             library: OnceLock::new(),
             state: Mutex::new(state),
+            author: Mutex::new(None),
             tables,
         }
     }
@@ -98,6 +121,14 @@ impl Client {
 
     pub(crate) fn user(&self) -> Option<Arc<str>> {
         self.state.lock().user.clone()
+    }
+
+    /// Returns the encoded author of a write through this connection.
+    pub(crate) fn author(&self, user: Option<&Arc<str>>, unix_s: i64) -> Bytes {
+        let mut last = self.author.lock();
+        last.take_if(|last| last.unix_s != unix_s || last.user.as_ref() != user);
+        let new = || LastAuthor { user: user.cloned(), unix_s, encoded: encode_author(user, self.socket, unix_s) };
+        last.get_or_insert_with(new).encoded.clone()
     }
 
     pub(crate) fn note_library(&self, headers: &HeaderMap) {

@@ -8,7 +8,7 @@ mod events;
 mod ranking;
 mod windows;
 
-pub(crate) use client::{Client, short_name};
+pub(crate) use client::{Client, encode_author, short_name};
 
 use parking_lot::Mutex;
 use quorate_member::MemberHandle;

@@ -4,9 +4,9 @@
 //! as if it had been the heaviest evicted one. So a new flood is not evicted by old names before it can outgrow them. The counts that a
 //! table reports are only those that it has seen, so they are never too high.
 
+use foldhash::HashMap;
 use quorate_proto::quoratepb::{Counts, Ranked};
 use std::cmp::Reverse;
-use std::collections::HashMap;
 
 /// A longer name is cut.
 pub(super) const NAME_BYTES_MAX: usize = 160;
@@ -45,6 +45,7 @@ impl Entry {
 /// A table of names with their counts.
 #[derive(Default)]
 pub(super) struct Table {
+    /// A fast hash is enough: the table is so small that names which collide cost little.
     entries: HashMap<Box<[u8]>, Entry>,
     /// The highest scores of all evicted names.
     evicted: Measures,

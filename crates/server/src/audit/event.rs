@@ -71,6 +71,7 @@ impl KeyUse {
 pub(crate) struct Event<'a> {
     pub(crate) kind: Kind,
     pub(crate) api: &'static str,
+    /// One of our own names, never text from a client.
     pub(crate) method: &'a str,
     pub(crate) outcome: Outcome<'a>,
     /// The id of the connection, or 0 for a call through the peer port.
@@ -126,11 +127,11 @@ impl<'a> Event<'a> {
     pub(super) fn fields(&self) -> Vec<u8> {
         let mut line = Vec::with_capacity(256);
         let _ = write!(line, ",\"connection\":\"{:x}\"", self.connection);
-        let user = self.user.unwrap_or_default();
-        for (name, text) in [("address", self.address), ("user", user), ("api", self.api), ("method", self.method)] {
-            put_text(&mut line, name, text.as_bytes());
-        }
-        put_text(&mut line, "kind", self.kind.name().as_bytes());
+        put_text(&mut line, "address", self.address.as_bytes());
+        put_text(&mut line, "user", self.user.unwrap_or_default().as_bytes());
+        put_word(&mut line, "api", self.api.as_bytes());
+        put_word(&mut line, "method", self.method.as_bytes());
+        put_word(&mut line, "kind", self.kind.name().as_bytes());
 
         self.subjects.iter().for_each(|(name, text)| put_text(&mut line, name, text.as_bytes()));
         self.put_keys(&mut line);
@@ -143,10 +144,11 @@ impl<'a> Event<'a> {
             Outcome::Refused(error) => ("refused", Some(error)),
             Outcome::Unknown(error) => ("unknown", Some(error)),
         };
-        put_text(&mut line, "outcome", outcome.as_bytes());
+        put_word(&mut line, "outcome", outcome.as_bytes());
         error.iter().for_each(|error| put_text(&mut line, "error", error.as_bytes()));
         if self.revision != 0 {
-            let _ = write!(line, ",\"revision\":{}", self.revision);
+            line.extend_from_slice(b",\"revision\":");
+            line.extend_from_slice(itoa::Buffer::new().format(self.revision).as_bytes());
         }
         line
     }
@@ -185,17 +187,24 @@ impl<'a> Event<'a> {
     }
 }
 
+/// Appends a field whose text needs no escapes.
+#[inline]
+fn put_word(line: &mut Vec<u8>, name: &str, word: &[u8]) {
+    line.extend_from_slice(b",\"");
+    line.extend_from_slice(name.as_bytes());
+    line.extend_from_slice(b"\":\"");
+    line.extend_from_slice(word);
+    line.push(b'"');
+}
+
 /// Appends a field. Bytes that are not printable text become escapes, so that they stay harmless after a reader has decoded the JSON.
 pub(super) fn put_text(line: &mut Vec<u8>, name: &str, text: &[u8]) {
-    for part in [b",\"", name.as_bytes(), b"\":"] {
-        line.extend_from_slice(part);
-    }
-
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\');
     if text.len() <= TEXT_BYTES_MAX && text.iter().all(is_plain) {
-        return [b"\"", text, b"\""].iter().for_each(|part| line.extend_from_slice(part));
+        return put_word(line, name, text);
     }
 
+    let _ = write!(line, ",\"{name}\":");
     let rest = if text.len() > TEXT_BYTES_MAX { "..." } else { "" };
     let _ = serde_json::to_writer(line, &(escape(&text[..text.len().min(TEXT_BYTES_MAX)]) + rest));
 }

@@ -17,7 +17,7 @@ use quorate_go_compat::Moment;
 use quorate_telemetry::logging::{LogRotation, RotatingFile};
 use quorate_telemetry::metrics::Metrics;
 use std::fs::OpenOptions;
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -175,8 +175,9 @@ impl AuditLog {
 
     fn put_line(&self, buffer: &mut Buffer, time: &str, fields: &[u8]) {
         buffer.sequence += 1;
-        let _ = write!(buffer.lines, "{{\"seq\":{},\"time\":\"{time}\"", buffer.sequence);
-        for part in [&self.member, fields, b"}\n"] {
+        let mut digits = itoa::Buffer::new();
+        let sequence = digits.format(buffer.sequence).as_bytes();
+        for part in [b"{\"seq\":", sequence, b",\"time\":\"", time.as_bytes(), b"\"", &self.member, fields, b"}\n"] {
             buffer.lines.extend_from_slice(part);
         }
     }
@@ -215,7 +216,8 @@ impl AuditLog {
             let (lines, newest) = {
                 let mut buffer = self.buffer.lock();
                 buffer.is_writing = true;
-                (std::mem::take(&mut buffer.lines), buffer.sequence - buffer.dropped)
+                let next = Vec::with_capacity(buffer.lines.len());
+                (std::mem::replace(&mut buffer.lines, next), buffer.sequence - buffer.dropped)
             };
 
             while let Err(error) = file.write_whole(&lines, SystemTime::now()) {

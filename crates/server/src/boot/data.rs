@@ -214,8 +214,8 @@ pub(super) fn open_data(
 }
 
 impl Data {
-    /// Whether who may do what is as the store has it: no change of that stands in the log of which this member does not know
-    /// whether it is committed.
+    /// Returns whether the store has the current users and roles. It may not if the log holds a change of them that this member
+    /// does not know to be committed or dropped.
     pub(super) fn rights_are_certain(&self) -> bool {
         !self.storage.recovered.undecided().iter().any(|entry| Act::changes_rights(entry.data.clone()))
     }

@@ -2,19 +2,17 @@
 //! of clients and keys (`activity`) and to the audit log.
 
 use super::{Request, keys};
-use crate::activity::{Client, short_name};
+use crate::activity::{Client, encode_author, short_name};
 use crate::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, size_text};
 use quorate_member::Stages;
-use quorate_proto::Message;
 use quorate_proto::quoratepb::notable_call::Kind;
-use quorate_proto::quoratepb::{Author, Counts, NotableCall};
+use quorate_proto::quoratepb::{Counts, NotableCall};
 use quorate_store::apply::reply::{OperationAnswer, TxnAnswer};
 use quorate_store::auth::Act;
 use quorate_store::reader::RangeReply;
-use std::net::IpAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -164,32 +162,8 @@ impl Request {
 
     /// Returns the encoded `Author` (user, address and time) that is stored with each key that this request writes.
     pub(crate) fn author(&self) -> Bytes {
-        let socket = self.client().and_then(|client| client.socket);
-        let (mut author, user) = (Vec::with_capacity(32), self.user().map_or("", |user| short_name(user)));
-        Author {
-            unix_s: self.gate.activity.unix_s(),
-            port: socket.map_or(0, |socket| socket.port().into()),
-            ..Author::default()
-        }
-        .encode(&mut author)
-        .expect("a vector grows");
-
-        // Encode the fields `user` (tag 0x12) and `ip` (tag 0x1a) by hand. Setting them in the `Author` above would
-        // cost two allocations for each write.
-        let mut put = |tag: u8, bytes: &[u8]| {
-            author.push(tag);
-            prost::encoding::encode_varint(bytes.len() as u64, &mut author);
-            author.extend_from_slice(bytes);
-        };
-        if !user.is_empty() {
-            put(0x12, user.as_bytes());
-        }
-        match socket.map(|socket| socket.ip()) {
-            Some(IpAddr::V4(ip)) => put(0x1a, &ip.octets()),
-            Some(IpAddr::V6(ip)) => put(0x1a, &ip.octets()),
-            None => {}
-        }
-        author.into_boxed_slice().into()
+        let (user, unix_s) = (self.user(), self.gate.activity.unix_s());
+        self.client().map_or_else(|| encode_author(user, None, unix_s), |client| client.author(user, unix_s))
     }
 
     /// Adds `counts` to the statistics of this request's connection.
