@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
 
 	. "quorate/tests/harness"
@@ -127,6 +128,9 @@ func TestTheAuditLogCoversEveryDoorAndHoldsNoSecret(t *testing.T) {
 	Must(t, err)
 	d.as("anna").run("get app/unrecorded")
 	watch(t, anna, "app/secret/")
+	_, err = v3electionpb.NewElectionClient(anna.ActiveConnection()).Observe(t.Context(), &v3electionpb.LeaderRequest{Name: []byte("app/secret/e")})
+	Must(t, err)
+	audited(t, path, `"method":"Observe".*"key":"app/secret/e/"`)
 	d.as("anna").ends(1, "get other", "permission denied")
 	d.as("ben").ends(2, "get other", "authentication failed")
 	d.server.Signal(syscall.SIGTERM)

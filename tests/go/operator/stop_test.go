@@ -154,6 +154,7 @@ func TestAKilledClientStaysOutAndRootStaysIn(t *testing.T) {
 		t.Error("the watch has ended")
 	}
 
+	d.run("clients kill user:bach --for=1h", "there is no user bach")
 	d.ends(1, "clients kill user:root --for=1h", "cannot be blocked")
 	d.run("clients kill address:127.0.0.1 --for=1h")
 	d.as("web").ends(1, "put app/k v", "an operator has blocked")

@@ -2,7 +2,7 @@
 //!
 //! The first rule whose conditions all hold decides. If none does, everything is recorded except reads that succeeded.
 
-use super::{Event, Kind};
+use super::{Event, KeyUse, Kind};
 use std::net::IpAddr;
 
 /// The rules of `--quorate-audit-rules`, in their order.
@@ -86,6 +86,12 @@ impl Condition {
     /// write by adding a key that is skipped.
     fn holds(&self, event: &Event<'_>, records: bool) -> bool {
         match self {
+            // A transaction that may write is of the kind `write`, and must not hide what it reads from a rule that records reads.
+            Self::Kinds(kinds)
+                if records && kinds.contains(&Some(Kind::Read)) && event.keys.iter().any(KeyUse::is_read) =>
+            {
+                true
+            }
             Self::Kinds(kinds) => kinds.iter().any(|kind| kind.map_or(event.is_refused(), |kind| kind == event.kind)),
             Self::User(name) => event.user == Some(name),
             Self::Address(ip) => event.ip == Some(*ip),
@@ -105,7 +111,7 @@ impl Condition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::audit::{KeyUse, Outcome};
+    use crate::audit::Outcome;
 
     fn event(kind: Kind, user: &'static str, keys: &[(&'static str, &'static str)]) -> Event<'static> {
         let keys = keys.iter().map(|&(key, end)| KeyUse::new("put", key.into(), end.into())).collect();
@@ -116,7 +122,10 @@ mod tests {
     fn the_first_rule_decides_and_a_skipped_key_hides_no_other() {
         let text = "\u{feff}# noise\r\nrecord kind=refusal\r\n\r\nskip prefix=leases/ # many\nrecord kind=read prefix=secrets/\nskip user=bot\n";
         let rules = Rules::parse(text).unwrap();
+        let mut reading = event(Kind::Write, "bot", &[("other", "")]);
+        reading.keys.push(KeyUse::new("get", "secrets/k".into(), "".into()));
         for (event, is_recorded) in [
+            (reading, true),
             (event(Kind::Write, "a", &[("leases/x", "")]), false),
             (event(Kind::Write, "a", &[("leases/", "leases0")]), false),
             (event(Kind::Write, "a", &[("leases/", "z")]), true),

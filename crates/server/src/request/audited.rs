@@ -21,14 +21,16 @@ impl Request {
     /// Writes a finished call to the audit log. `message` is the request message. It is `None` if the call ended before
     /// the message arrived, or if the client sends a stream of messages.
     pub(super) fn audit_call(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
-        if self.gate.audit.is_none() {
-            return;
+        let is_endless = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
+        let has_line = (message.is_some() && !is_endless) || matches!(outcome, Outcome::Refused(_));
+        if has_line && self.gate.audit.is_some() {
+            self.audit_now(method, message, outcome);
         }
+    }
+
+    /// Records a call, also one whose stream of replies goes on.
+    pub(super) fn audit_now(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         let kind = self.kind_of(method);
-        let is_stream = matches!(method, Method::Watch | Method::LeaseKeepAlive);
-        if (is_stream || message.is_none()) && !matches!(outcome, Outcome::Refused(_)) {
-            return;
-        }
         let Some(log) = self.audit_log(kind, outcome) else { return };
 
         let Effects { branches, deleted } = std::mem::take(&mut *self.notes.effects.lock());

@@ -92,6 +92,10 @@ impl Record {
                 Ok(Reply::Message(bytes))
             }
             Ok(Reply::Stream(stream)) => {
+                // An observer can stay for days, so its line must not wait for its end.
+                if self.method == Method::Observe {
+                    self.request.audit_now(self.method, self.message.as_ref(), Audited::Done);
+                }
                 let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline.into())));
                 Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self })))
             }

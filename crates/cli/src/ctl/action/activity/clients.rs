@@ -185,7 +185,9 @@ async fn block(survey: &mut Survey, user: &str, address: &str, seconds: u64) -> 
 
     let reply =
         survey.home.ask(LimitRequest { set: vec![limit], remove: Vec::new(), seconds }).await.map_err(explained)?;
-    Ok(reply.set.into_iter().find_map(|status| status.limit).unwrap_or_default())
+    let block = reply.set.into_iter().find_map(|status| status.limit).unwrap_or_default();
+    limit::warn_of_unknown_user(&mut survey.home, &block).await;
+    Ok(block)
 }
 
 fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>, seconds: u64) -> Result<(), Failure> {

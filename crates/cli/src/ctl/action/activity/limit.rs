@@ -1,6 +1,7 @@
 //! `limit set`, `limit list` and `limit remove`.
 
 use quorate_go_compat::{count, escape, size_text, word};
+use quorate_proto::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};
 use quorate_proto::quoratepb::limit::{Kind, Scope};
 use quorate_proto::quoratepb::{ActivityRequest, Limit, LimitRequest, LimitResponse, LimitStatus};
 use quorate_store::meta::limits::is_same_limit;
@@ -8,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::survey::Survey;
 use super::{Form, columns, connect, explained, time_text};
+use crate::ctl::client::Client;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 
@@ -34,7 +36,26 @@ pub(crate) async fn set(mut run: Invocation) -> Result<(), Failure> {
     }
 
     let (mut client, form) = connect(&mut run).await?;
-    print_change(form, &client.ask(request).await.map_err(explained)?, "Replaced")
+    let reply = client.ask(request).await.map_err(explained)?;
+    warn_of_unknown_user(&mut client, &target).await;
+    print_change(form, &reply, "Replaced")
+}
+
+/// Warns if a limit names a user that cannot log in, which is probably a typing error. While authentication is off, any name can be
+/// that of a certificate.
+pub(super) async fn warn_of_unknown_user(client: &mut Client, limit: &Limit) {
+    let name = String::from_utf8_lossy(&limit.name).into_owned();
+    if limit.scope() != Scope::User || name.starts_with("v2/") {
+        return;
+    }
+
+    let is_unknown = client
+        .ask(AuthUserGetRequest { name })
+        .await
+        .is_err_and(|error| error.message.ends_with("user name not found"));
+    if is_unknown && client.ask(AuthStatusRequest {}).await.is_ok_and(|status| status.enabled) {
+        eprintln!("Warning: there is no user {}, so this has no effect yet.", escape(&limit.name));
+    }
 }
 
 /// `limit remove`
