@@ -120,7 +120,7 @@ pub(crate) async fn connect(
     let connector = connector(target.clone(), tls.cloned(), greeting);
     let mut endpoint = Endpoint::from(origin(target, "http"))
         .origin(origin(target, if tls.is_some() { "https" } else { "http" }))
-        .user_agent(format!("quorate-ctl/{}", quorate_net::version::QUORATE))
+        .user_agent(format!("quorate/{}", quorate_net::version::QUORATE))
         .expect("a version is visible ASCII")
         .tcp_nodelay(true)
         .initial_connection_window_size(WINDOW_BYTES)
