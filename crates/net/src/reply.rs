@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn versions_have_no_spaces_and_this_order() {
-        assert_eq!(version_text("3.7.0"), r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
-        assert_eq!(version_text(""), r#"{"etcdserver":"3.7.4","etcdcluster":"not_decided","storage":"3.7.0"}"#);
+        assert_eq!(version_text("3.7.0"), r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#);
+        assert_eq!(version_text(""), r#"{"etcdserver":"3.7.5","etcdcluster":"not_decided","storage":"3.7.0"}"#);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 /// The etcd release that this server equals, on every surface that etcd has.
-pub const ETCD: &str = "3.7.4";
+pub const ETCD: &str = "3.7.5";
 /// The release after it. It has the same API and data, so a member differs only in the version that it reports.
 const ETCD_NEXT: &str = "3.8.0";
 

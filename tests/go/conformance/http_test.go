@@ -187,7 +187,7 @@ func TestMetrics(t *testing.T) {
 				"etcd_debugging_mvcc_current_revision", "etcd_debugging_mvcc_compact_revision", "etcd_debugging_lease_granted_total",
 				"etcd_debugging_lease_revoked_total", "etcd_server_has_leader", "etcd_server_is_leader", "etcd_server_is_learner",
 				"etcd_server_leader_changes_seen_total", "etcd_server_proposals_failed_total", "etcd_server_proposals_pending",
-				`etcd_server_version{server_version="3.7.4"}`, `etcd_cluster_version{cluster_version="3.7"}`,
+				`etcd_server_version{server_version="3.7.5"}`, `etcd_cluster_version{cluster_version="3.7"}`,
 				`grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
 				`grpc_server_handled_total{grpc_code="OK",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,
 				`grpc_server_handled_total{grpc_code="InvalidArgument",grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`,

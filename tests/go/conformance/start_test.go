@@ -36,7 +36,7 @@ func TestVersionsOfPrograms(t *testing.T) {
 			}
 			said[i] = string(text)
 		}
-		if said[0] != said[1] || !strings.Contains(said[0], "3.7.4") {
+		if said[0] != said[1] || !strings.Contains(said[0], "3.7.5") {
 			t.Errorf("%s: %q, not %q", pair[2], said[1], said[0])
 		}
 	}

@@ -30,10 +30,10 @@ type Binaries struct {
 	Server      string // ours; speaks etcd's command line
 	Peer        string // real etcd
 	Control     string // our etcdctl
-	PeerControl string // real etcdctl 3.7.4
+	PeerControl string // real etcdctl 3.7.5
 	OldControl  string // etcdctl 3.4, as distributions ship it
 	Utility     string // our etcdutl
-	PeerUtility string // real etcdutl 3.7.4
+	PeerUtility string // real etcdutl 3.7.5
 	Next        string // real etcd 3.8
 	PeerBolt    string // bbolt's command line, which etcdutl 3.8 has as a subcommand
 }

@@ -48,7 +48,7 @@ func letIn(s *Server, config *tls.Config) (string, error) {
 	}
 	defer reply.Body.Close()
 	text, err := io.ReadAll(reply.Body)
-	if err == nil && !strings.Contains(string(text), `"etcdserver":"3.7.4"`) {
+	if err == nil && !strings.Contains(string(text), `"etcdserver":"3.7.5"`) {
 		err = Wanted("%s", text)
 	}
 	return reply.Proto, err

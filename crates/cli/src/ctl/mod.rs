@@ -1,4 +1,4 @@
-//! `ctl`: the command line of a running cluster, the same as etcdctl 3.7.4 to everyone who calls or reads it.
+//! `ctl`: the command line of a running cluster, the same as etcdctl 3.7.5 to everyone who calls or reads it.
 //!
 //! Not here: anything that works on files of a stopped member (`utl`). The invariant: standard output carries results
 //! and nothing else, every failure is one line `Error: …` on standard error (and what to do about it, unless called as etcdctl),

@@ -1,4 +1,4 @@
-//! `utl`: the command line for the files of a stopped member, the same as etcdutl 3.7.4 to everyone who calls or reads
+//! `utl`: the command line for the files of a stopped member, the same as etcdutl 3.7.5 to everyone who calls or reads
 //! it, and what etcdutl has no command for.
 //!
 //! Not here: anything that speaks to a running member (`ctl`), and the work on files (`quorate_datadir`,

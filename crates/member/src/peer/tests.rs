@@ -410,7 +410,7 @@ fn tools_read_members_and_version() {
         let expected = format!("[{{\"id\":1,\"peerURLs\":[\"{}\"],\"name\":\"m1\"}}]\n", one.url);
         assert!(members.starts_with("HTTP/1.1 200") && members.ends_with(&expected), "{members}");
         let version = request(&one.url, &get("/version")).await;
-        assert!(version.contains("{\"etcdserver\":\"3.7.4\",\"etcdcluster\":\"not_decided\""), "{version}");
+        assert!(version.contains("{\"etcdserver\":\"3.7.5\",\"etcdcluster\":\"not_decided\""), "{version}");
         assert!(request(&one.url, &get("/raft")).await.starts_with("HTTP/1.1 405"));
         assert!(request(&one.url, &get("/raft/nowhere")).await.starts_with("HTTP/1.1 404"));
         let probed = request(&one.url, &get("/raft/probing")).await;

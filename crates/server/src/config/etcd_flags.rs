@@ -1,4 +1,4 @@
-//! The flags of etcd 3.7.4 as its `--help` lists them, with the defaults that it prints (checked against the program when
+//! The flags of etcd 3.7.5 as its `--help` lists them, with the defaults that it prints (checked against the program when
 //! this table was written), and what differs here.
 
 use super::FLAGS;

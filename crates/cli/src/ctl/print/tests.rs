@@ -1,4 +1,4 @@
-//! What each form looks like, held against lines that etcdctl 3.7.4 printed of the same replies.
+//! What each form looks like, held against lines that etcdctl 3.7 printed of the same replies.
 
 use quorate_proto::Message;
 use quorate_proto::authpb::{Permission, permission::Type};
@@ -208,7 +208,7 @@ fn a_new_member_comes_with_what_it_must_be_started_with() {
 fn an_endpoints_status() {
     let status = pb::StatusResponse {
         header: header(),
-        version: "3.7.4".to_owned(),
+        version: "3.7.5".to_owned(),
         db_size: 20480,
         leader: HEADER.member_id,
         raft_index: 13,
@@ -225,7 +225,7 @@ fn an_endpoints_status() {
     check(
         Format::Simple,
         Printable::EndpointStatus(&endpoints),
-        "http://localhost:20000, ca50e9357181d758, 3.7.4, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 13, 13, \
+        "http://localhost:20000, ca50e9357181d758, 3.7.5, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 13, 13, \
          memberID:1  alarm:NOSPACE, , false\n",
     );
     let json = render(Format::Json, false, Printable::EndpointStatus(&endpoints));

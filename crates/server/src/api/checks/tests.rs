@@ -34,7 +34,7 @@ fn check(txn: TxnRequest, expected: Result<(), Status>) {
     assert_eq!(check_txn(&txn, 128), expected, "{txn:?}");
 }
 
-/// The expected results are those of etcd 3.7.4.
+/// The expected results are those of etcd 3.7.5.
 #[test]
 fn keys_are_written_once() {
     let duplicate = || Err(DUPLICATE_KEY);
