@@ -12,6 +12,7 @@ mod checks;
 pub(crate) mod cluster;
 mod dispatch;
 mod downgrade;
+mod eager_progress;
 mod election;
 mod header;
 mod health;

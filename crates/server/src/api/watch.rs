@@ -7,6 +7,7 @@
 //! again after each change of users or roles, before it gets further events.
 
 use crate::api::dispatch::decode_streamed;
+use crate::api::eager_progress::{EagerProgress, Recipients};
 use crate::api::watch_response::{Fields, put_response};
 use crate::request::{Admission, Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;
@@ -91,6 +92,8 @@ struct WatchCall<B> {
     fragmented: BTreeSet<i64>,
     /// Timer for progress notifications. It starts with the first watcher that asks for them.
     progress: Option<Interval>,
+    /// Decides on further notifications for a client that requests progress often.
+    eager: EagerProgress,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
     /// A request to create a watcher that waits for a read barrier or a rate limit. The stream reads no further
@@ -153,6 +156,7 @@ where
         held: request.connection().nothing(Resource::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
+        eager: EagerProgress::default(),
         authorized: BTreeMap::new(),
         deferred: None,
         unsent: VecDeque::new(),
@@ -188,6 +192,11 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             while progress.poll_tick(cx).is_ready() {
                 stream.interval_passed();
             }
+        }
+
+        // The hub counts pending deliveries as sent, so its progress would be ahead of them.
+        if call.unsent.is_empty() && call.large.is_empty() && call.eager.poll_check(cx, call.sizes.len()) {
+            call.request_progress(&mut chunk, Instant::now());
         }
 
         while chunk.is_empty() {
@@ -363,14 +372,20 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             },
             Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id, "", chunk),
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
-                self.deliver(chunk, started);
+                self.eager.note_request(started);
+                self.request_progress(chunk, started);
             }
             None => {}
         }
 
         self.request.gate().metrics.counts.watch_control_seconds.observe(started.elapsed().as_secs_f64());
         Ok(())
+    }
+
+    /// Puts the stream's progress into the chunk. If events are outstanding, the hub delivers the progress after them.
+    fn request_progress(&mut self, chunk: &mut Gathered, started: Instant) {
+        self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
+        self.deliver(chunk, started);
     }
 
     /// Authorizes a request to create a watcher, and applies the operator's limits to it. Returns `None` if the request
@@ -441,8 +456,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         if request.fragment {
             self.fragmented.insert(watch_id);
         }
-        if request.progress_notify && self.progress.is_none() {
-            self.progress = Some(every(call.gate().limits().progress_interval));
+        if request.progress_notify {
+            self.progress.get_or_insert_with(|| every(call.gate().limits().progress_interval));
+            self.eager.subscribe(watch_id);
         }
         if call.is_identified() {
             self.authorized.insert(watch_id, WatcherAuth { call, key, range_end, checked_revision: 0 });
@@ -504,6 +520,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
         self.authorized.remove(&watch_id);
         self.fragmented.remove(&watch_id);
+        self.eager.forget(watch_id);
     }
 
     /// Moves unsent deliveries into the chunk until it is full. The metrics measure the time since `started`.
@@ -519,7 +536,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
                 Delivery::Progress { revision } => {
                     header.revision = revision;
-                    chunk.put(&Fields::new(&header, NO_WATCHER), &[]);
+                    match self.eager.recipients(revision, self.sizes.len()) {
+                        Recipients::Stream => chunk.put(&Fields::new(&header, NO_WATCHER), &[]),
+                        Recipients::Watchers(watch_ids) => {
+                            watch_ids.into_iter().for_each(|watch_id| chunk.put(&Fields::new(&header, watch_id), &[]));
+                        }
+                    }
                 }
                 Delivery::WatcherProgress { watch_id, revision } => {
                     header.revision = revision;
