@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"quorate/tests/harness"
 )
 
@@ -42,4 +44,66 @@ func TestBench(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestBenchKubernetes plays a small cluster twice on each server. Only the second run may compact.
+func TestBenchKubernetes(t *testing.T) {
+	harness.OnBoth(t, func(t *testing.T, binary string) {
+		server := harness.Single(t, binary)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*harness.ReadyLimit)
+		defer cancel()
+		kv := pb.NewKVClient(server.Conn())
+
+		play := func(flags ...string) {
+			t.Helper()
+			words := []string{"bench", "kubernetes", "-w", "json", "--endpoints", server.ClientURL, "--nodes", "60", "--duration", "500ms"}
+			command := exec.CommandContext(ctx, harness.Programs(t).Control, append(words, flags...)...)
+			command.Args[0] = "quorate"
+			out, err := command.CombinedOutput()
+			var report struct {
+				Parts []struct {
+					Name              string
+					Succeeded, Failed int
+				}
+			}
+			if err != nil || json.Unmarshal(out, &report) != nil || len(report.Parts) != 5 {
+				t.Fatalf("%v: %v, %s", flags, err, out)
+			}
+			// Two leases, a node, a pod and an event are due. Three watchers see all of them except the event.
+			wanted := map[string]int{"write": 5, "watch delay": 12, "read": 75, "page": 1}
+			for _, part := range report.Parts {
+				if count, fixed := wanted[part.Name]; part.Failed != 0 || fixed && part.Succeeded != count {
+					t.Errorf("%v: %+v, wanted %d successes", flags, part, count)
+				}
+			}
+		}
+		readHistory := func() error {
+			_, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte("any"), Revision: 2})
+			return err
+		}
+		keys := func(first, end string) int {
+			reply, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(first), RangeEnd: []byte(end), KeysOnly: true})
+			harness.Must(t, err)
+			for _, pair := range reply.Kvs {
+				if strings.Contains(string(pair.Key), "/events/") != (pair.Lease != 0) {
+					t.Errorf("%s has the lease %d", pair.Key, pair.Lease)
+				}
+			}
+			return len(reply.Kvs)
+		}
+
+		play()
+		if err := readHistory(); err != nil {
+			t.Errorf("the history must stay without --compact: %v", err)
+		}
+		play("--compact=300ms")
+		if err := readHistory(); err == nil || !strings.Contains(err.Error(), "compacted") {
+			t.Errorf("the history must be gone after --compact: %v", err)
+		}
+
+		// Each node has 12 objects, and each run leaves one event.
+		if all, own := keys("\x00", "\x00"), keys("bench/kubernetes/", "bench/kubernetes0"); all != 722 || own != 722 {
+			t.Errorf("%d keys, %d of them with the prefix", all, own)
+		}
+	})
 }

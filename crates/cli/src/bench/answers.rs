@@ -4,7 +4,6 @@
 //! ended and a watch that was canceled are failures like those that a server reports.
 
 use super::connect::{Connection, MESSAGE_BYTES_MAX};
-use bytes::Bytes;
 use futures::TryFutureExt;
 use futures::channel::mpsc;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
@@ -54,14 +53,13 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Opens `number` watches of these keys; an empty `range_end` means one key. Gives their ids when all are up.
+    /// Opens `number` equal watches. Gives their ids when all are up.
     pub(crate) async fn open(
         connection: Connection,
-        (key, range_end): (Bytes, Bytes),
+        create: WatchCreateRequest,
         number: usize,
         timeout: Duration,
     ) -> Result<(Self, HashSet<i64>), Status> {
-        let create = WatchCreateRequest { key, range_end, ..Default::default() };
         let (sender, stream) =
             requests(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }, number);
         let mut client = WatchClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX);

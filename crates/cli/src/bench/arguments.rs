@@ -3,6 +3,8 @@
 //! It owns what a user may write and turns it into [`Action`], which cannot be wrong; nothing behind it checks again.
 //! The invariant: whatever the options say, the generator's own memory and connections stay below the bounds here.
 
+mod kubernetes;
+
 use super::bulk::{self, BULK_EXAMPLES, BulkArguments};
 use super::compare::{COMPARE_EXAMPLES, CompareArguments, Plan};
 use super::payload::{STAMP_BYTES, Shape, digits};
@@ -10,6 +12,7 @@ use super::schedule::{Limit, Pace};
 use crate::ctl::transport::{TlsFiles, Verification};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
+use kubernetes::KubernetesArguments;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -45,6 +48,9 @@ Examples:
   1,000 watchers over 20 connections, each to be told of 200 puts:
     quorate bench watch --watchers 1000 --connections 20 --total 200
 
+  What a Kubernetes cluster of 5,000 nodes asks of its store:
+    quorate bench kubernetes --nodes 5000
+
   A cluster with TLS and users:
     quorate bench put --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root:secret
 
@@ -61,7 +67,7 @@ Latencies are those of the calls that succeeded. With --rate they count from whe
 stalls for a second shows as such in all calls of that second. Calls that failed are counted by the text of their
 status, and after an Unavailable the client waits 10 ms before its next call.
 
-Exit code: 0 measured, 1 nothing succeeded or watch events were lost, 2 wrong usage.";
+Exit code: 0 measured, 1 nothing succeeded, watch events were lost or a write of kubernetes failed, 2 wrong usage.";
 
 /// Measures a server that speaks etcd's v3 API or its v2 API.
 #[derive(Parser, Debug)]
@@ -160,6 +166,9 @@ pub(super) enum WorkArguments {
         #[command(flatten)]
         load: LoadArguments,
     },
+    /// The writes, watches and reads of a Kubernetes cluster, at the rate of its number of nodes
+    #[command(after_help = kubernetes::EXAMPLES)]
+    Kubernetes(KubernetesArguments),
     /// Write single keys through the v2 API; each client has a connection of its own
     V2Set {
         #[command(flatten)]
@@ -193,7 +202,7 @@ pub(crate) enum Consistency {
 pub(super) struct LoadArguments {
     /// Client URLs of the servers, separated by commas [default: 127.0.0.1:2379]
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
-    pub(super) endpoints: Vec<String>,
+    endpoints: Vec<String>,
     /// Connections, spread over the endpoints [default: as many as clients (watch: watchers), at most 8]
     #[arg(long, value_name = "N", value_parser = ranged(1, CONNECTIONS_MAX))]
     connections: Option<u64>,
@@ -349,6 +358,20 @@ pub(crate) enum Work {
         consistency: Consistency,
     },
     V2(V2Call),
+    Kubernetes(Kubernetes),
+}
+
+/// The Kubernetes cluster that is played.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Kubernetes {
+    pub(crate) nodes: u64,
+    /// The time between compactions; `None` leaves the store's history alone.
+    pub(crate) compaction: Option<Duration>,
+}
+
+impl Kubernetes {
+    /// The time between compactions of a cluster that was started for the run.
+    pub(crate) const COMPACTION_DEFAULT: Duration = Duration::from_secs(10);
 }
 
 /// What a call of the v2 API does with one key.
@@ -385,7 +408,7 @@ pub(crate) enum Preparation {
 }
 
 /// How much of the work there is and how it is offered. All numbers are at least 1, and `clients >= connections` unless
-/// the work is [`Work::Watch`].
+/// the work is [`Work::Watch`]. The sizes of keys and values are 0 for [`Work::Kubernetes`].
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Load {
     pub(crate) connections: usize,
@@ -456,7 +479,7 @@ pub(crate) fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<Stri
     let action = match &line.action {
         ActionArguments::Work(arguments) => {
             let (work, load) = checked_work(arguments).map_err(refuse)?;
-            let endpoints = match &arguments.load().endpoints[..] {
+            let endpoints = match arguments.endpoints() {
                 [] => vec![endpoint_url(ENDPOINT_DEFAULT, &load.access).map_err(refuse)?],
                 some => endpoint_urls(some, &load.access).map_err(refuse)?,
             };
@@ -471,8 +494,21 @@ pub(crate) fn parse(arguments: &[String], variable: impl Fn(&str) -> Option<Stri
     Ok(Request { action, format: line.write_out, progress_wanted: !line.no_progress })
 }
 
+/// The options that say how much work there is.
+enum Options<'a> {
+    Load(&'a LoadArguments),
+    Kubernetes(&'a KubernetesArguments),
+}
+
 impl WorkArguments {
-    pub(super) fn load(&self) -> &LoadArguments {
+    pub(super) fn endpoints(&self) -> &[String] {
+        match self.options() {
+            Options::Load(load) => &load.endpoints,
+            Options::Kubernetes(cluster) => &cluster.endpoints,
+        }
+    }
+
+    fn options(&self) -> Options<'_> {
         match self {
             Self::Put { load }
             | Self::Range { load, .. }
@@ -482,7 +518,8 @@ impl WorkArguments {
             | Self::Lease { load, .. }
             | Self::Mixed { load, .. }
             | Self::V2Set { load }
-            | Self::V2Get { load } => load,
+            | Self::V2Get { load } => Options::Load(load),
+            Self::Kubernetes(cluster) => Options::Kubernetes(cluster),
         }
     }
 
@@ -503,12 +540,21 @@ impl WorkArguments {
             }
             Self::V2Set { .. } => Work::V2(V2Call::Set),
             Self::V2Get { .. } => Work::V2(V2Call::Get),
+            Self::Kubernetes(cluster) => cluster.work(),
         }
     }
 }
 
 pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), String> {
-    let (work, load) = (arguments.work(), arguments.load());
+    let work = arguments.work();
+    let load = match arguments.options() {
+        Options::Load(load) => checked_load(work, load)?,
+        Options::Kubernetes(cluster) => cluster.checked()?,
+    };
+    Ok((work, load))
+}
+
+fn checked_load(work: Work, load: &LoadArguments) -> Result<Load, String> {
     let clients = load.clients.unwrap_or(match work {
         Work::Watch { .. } => 8,
         Work::WatchLatency => 1,
@@ -533,10 +579,7 @@ pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), St
     if connections > users {
         return Err(format!("{connections} connections but only {users} {users_name}: some would carry nothing"));
     }
-    let (prefix, number_digits) = (&load.key_prefix, digits(load.key_space - 1));
-    if prefix.is_empty() {
-        return Err("--key-prefix must not be empty: what other users keep in the cluster must stay apart".to_owned());
-    }
+    let (prefix, number_digits) = (checked_prefix(&load.key_prefix)?, digits(load.key_space - 1));
     if (prefix.len() + number_digits) as u64 > load.key_size {
         return Err(format!(
             "--key-size {} is too small for the prefix {prefix:?} and {number_digits} digits",
@@ -553,8 +596,7 @@ pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), St
     if matches!(work, Work::Mixed { reads: 0, writes: 0, .. }) {
         return Err("--reads and --writes must not both be 0".to_owned());
     }
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let load = Load {
+    Ok(Load {
         connections: connections as usize,
         clients: clients as usize,
         limit: match load.duration {
@@ -563,7 +605,7 @@ pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), St
         },
         pace: if load.rate > 0.0 { Pace::PerSecond(load.rate) } else { Pace::Unpaced },
         shape: Shape {
-            key_prefix: prefix.clone(),
+            key_prefix: prefix.to_owned(),
             key_size: load.key_size as usize,
             key_space: load.key_space,
             value_size: load.value_size as usize,
@@ -571,10 +613,21 @@ pub(super) fn checked_work(arguments: &WorkArguments) -> Result<(Work, Load), St
         },
         preparation: if load.fill { Preparation::Fill } else { Preparation::None },
         timeout: load.timeout,
-        threads: load.threads.map_or((processors / 2).max(1), |threads| threads as usize),
+        threads: threads_or_default(load.threads),
         access: load.access.checked()?,
-    };
-    Ok((work, load))
+    })
+}
+
+fn checked_prefix(prefix: &str) -> Result<&str, String> {
+    if prefix.is_empty() {
+        return Err("--key-prefix must not be empty: what other users keep in the cluster must stay apart".to_owned());
+    }
+    Ok(prefix)
+}
+
+fn threads_or_default(threads: Option<u64>) -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    threads.map_or((processors / 2).max(1), |threads| threads as usize)
 }
 
 pub(super) fn endpoint_urls(endpoints: &[String], access: &Access) -> Result<Vec<String>, String> {

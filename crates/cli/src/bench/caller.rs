@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
     Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, request_op, response_op,
+    TxnRequest, TxnResponse, WatchCreateRequest, request_op, response_op,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -39,6 +39,7 @@ pub(crate) fn kinds(work: Work) -> &'static [&'static str] {
         Work::Mixed { .. } => &["read", "write"],
         Work::V2(V2Call::Set | V2Call::Fill) => &["set"],
         Work::V2(V2Call::Get) => &["get"],
+        Work::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
     }
 }
 
@@ -46,6 +47,34 @@ pub(crate) fn kinds(work: Work) -> &'static [&'static str] {
 pub(crate) async fn rest_after(outcome: Result<(), Code>) {
     if outcome == Err(Code::Unavailable) {
         tokio::time::sleep(UNAVAILABLE_PAUSE).await;
+    }
+}
+
+/// A transaction that makes the put if its key has this mod revision, and otherwise reads the key.
+pub(crate) fn guarded_put(put: PutRequest, mod_revision: i64) -> TxnRequest {
+    let guard = Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        key: put.key.clone(),
+        target_union: Some(TargetUnion::ModRevision(mod_revision)),
+        ..Default::default()
+    };
+    let get = RangeRequest { key: put.key.clone(), ..Default::default() };
+    TxnRequest {
+        compare: vec![guard],
+        success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
+        failure: vec![RequestOp { request: Some(request_op::Request::RequestRange(get)) }],
+    }
+}
+
+/// The mod revision of the key after a [`guarded_put`]; 0 if the key does not exist.
+pub(crate) fn mod_revision_after(answer: &TxnResponse) -> Result<i64, Status> {
+    if answer.succeeded {
+        return Ok(answer.header.as_ref().map_or(0, |header| header.revision));
+    }
+    match answer.responses.first().and_then(|response| response.response.as_ref()) {
+        Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first().map_or(0, |pair| pair.mod_revision)),
+        _ => Err(Status::internal("a transaction whose guard failed has no range answer")),
     }
 }
 
@@ -136,6 +165,7 @@ impl Caller {
             Work::WatchLatency => (0, self.put_and_see(slot.number).await),
             Work::Lease { ttl_s } => return self.lease_cycle(slot, ttl_s).await,
             Work::V2(_) => unreachable!("its clients are those of `super::v2`"),
+            Work::Kubernetes(_) => unreachable!("`super::kubernetes` makes its calls"),
             Work::Mixed { reads, writes, consistency } if payload.word(slot.number, 2) % (reads + writes) < reads => {
                 (0, self.range(key, consistency, Extent::Key, RangeContent::Pairs).await)
             }
@@ -184,36 +214,16 @@ impl Caller {
         let shared = self.shared.clone();
         let known = &shared.revisions[key_number as usize];
         let key = shared.payload.key(key_number);
-        let guard = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(known.load(Ordering::Relaxed))),
-            ..Default::default()
-        };
-        let put = PutRequest { key: key.clone(), value: shared.payload.value(number), ..Default::default() };
-        let get = RangeRequest { key, ..Default::default() };
-        let request = TxnRequest {
-            compare: vec![guard],
-            success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
-            failure: vec![RequestOp { request: Some(request_op::Request::RequestRange(get)) }],
-        };
-        let answer = answer_of(shared.timeout, self.kv.txn(request)).await?;
-        if answer.succeeded {
-            // The header's revision is that of the put. Another client may have learnt a later one already.
-            let revision = answer.header.map_or(0, |header| header.revision);
-            known.fetch_max(revision, Ordering::Relaxed);
-            return Ok(());
+        let put = PutRequest { key, value: shared.payload.value(number), ..Default::default() };
+        let answer = answer_of(shared.timeout, self.kv.txn(guarded_put(put, known.load(Ordering::Relaxed)))).await?;
+        if !answer.succeeded {
+            shared.guard_conflicts.fetch_add(1, Ordering::Relaxed);
         }
-        shared.guard_conflicts.fetch_add(1, Ordering::Relaxed);
-        let first = answer.responses.into_iter().next().and_then(|response| response.response);
-        let Some(response_op::Response::ResponseRange(range)) = first else {
-            return Err(Status::internal("a transaction whose guard failed has no range answer"));
-        };
-        match range.kvs.first() {
-            Some(pair) => known.fetch_max(pair.mod_revision, Ordering::Relaxed),
+        match mod_revision_after(&answer)? {
             // Somebody deleted it.
-            None => known.swap(0, Ordering::Relaxed),
+            0 => known.swap(0, Ordering::Relaxed),
+            // Another client may have learnt a later one already.
+            revision => known.fetch_max(revision, Ordering::Relaxed),
         };
         Ok(())
     }
@@ -255,8 +265,8 @@ impl Caller {
     }
 
     async fn open_watcher(&mut self) -> Result<Watches, Status> {
-        let keys = (self.shared.payload.key(self.client_number), Bytes::new());
-        Ok(Watches::open(self.channel.clone(), keys, 1, self.shared.timeout).await?.0)
+        let create = WatchCreateRequest { key: self.shared.payload.key(self.client_number), ..Default::default() };
+        Ok(Watches::open(self.channel.clone(), create, 1, self.shared.timeout).await?.0)
     }
 
     async fn lease_cycle(&mut self, slot: Slot, ttl_s: i64) -> Result<(), Code> {

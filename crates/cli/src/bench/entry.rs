@@ -4,9 +4,9 @@
 //! piped; all else goes to stderr.
 
 use super::arguments::{Action, Format, Request, parse};
+use super::prepared::prepare;
 use super::progress::Progress;
 use super::report;
-use super::run;
 use super::{bulk, compare};
 use crate::ctl::interrupted;
 use anyhow::{Context, bail};
@@ -16,7 +16,8 @@ const FAILED: i32 = 1;
 
 /// Runs `quorate bench` with the arguments that follow these two words.
 ///
-/// Returns the exit code: 0 measured, 1 no connection, nothing succeeded or watch events were lost, 2 wrong usage.
+/// Returns the exit code: 0 measured, 1 no connection, nothing succeeded, watch events were lost or a write of the
+/// Kubernetes load failed, 2 wrong usage.
 #[must_use]
 pub fn main(arguments: Vec<String>) -> i32 {
     let request = match parse(&arguments, |name| std::env::var(name).ok()) {
@@ -55,8 +56,8 @@ fn run_request(request: Request) -> anyhow::Result<i32> {
         match &request.action {
             Action::Measure { work, load, endpoints } => {
                 let progress = progress(&report::describe(*work));
-                run::prepare(*work, load, endpoints, &progress).await?;
-                let measurement = run::measure(*work, load, endpoints, &progress).await?;
+                let prepared = prepare(*work, load, endpoints, &progress).await?;
+                let measurement = prepared.measure(load, endpoints, &progress).await?;
                 write_out(&report::print(&measurement, request.format))?;
                 Ok(if measurement.is_sound() { MEASURED } else { FAILED })
             }

@@ -5,16 +5,24 @@
 //! twice, is found out.
 
 use super::answers::Watches;
-use super::caller::Shared;
 use super::connect::Connection;
 use super::payload::read_stamp;
 use super::tally::Series;
-use quorate_proto::etcdserverpb::WatchResponse;
-use std::collections::HashMap;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
+
+/// How the values of a run are stamped.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamps {
+    /// Tells the values of this run from those of other writers.
+    pub(crate) tag: u64,
+    /// The times within values count from this moment.
+    pub(crate) epoch: Instant,
+}
 
 /// What one watcher has seen.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +56,7 @@ pub(crate) struct Delivered {
 /// One watch stream, which carries some of the watchers.
 #[derive(Debug)]
 pub(crate) struct WatchStream {
-    shared: Arc<Shared>,
+    stamps: Stamps,
     watched: Arc<Mutex<Watched>>,
     watches: Watches,
 }
@@ -61,16 +69,19 @@ pub(crate) struct FanOut {
 }
 
 impl FanOut {
-    /// Opens `watchers` watches of the prefix, spread over the channels, one stream on each.
+    /// Opens `watchers` equal watches, spread over the channels, one stream on each.
     pub(crate) async fn open(
-        shared: &Arc<Shared>,
+        create: &WatchCreateRequest,
+        stamps: Stamps,
         channels: &[Connection],
         watchers: usize,
+        timeout: Duration,
     ) -> Result<(Self, Vec<WatchStream>), Status> {
         let mut streams = Vec::with_capacity(channels.len());
         for (place, channel) in channels.iter().enumerate() {
             let share = watchers / channels.len() + usize::from(place < watchers % channels.len());
-            streams.push(WatchStream::open(shared.clone(), channel.clone(), share).await?);
+            let (watches, ids) = Watches::open(channel.clone(), create.clone(), share, timeout).await?;
+            streams.push(WatchStream::new(watches, ids, stamps));
         }
         let fan_out = Self { streams: streams.iter().map(|s| s.watched.clone()).collect(), watchers: watchers as u64 };
         Ok((fan_out, streams))
@@ -119,18 +130,17 @@ fn lock(watched: &Mutex<Watched>) -> std::sync::MutexGuard<'_, Watched> {
 }
 
 impl WatchStream {
-    async fn open(shared: Arc<Shared>, channel: Connection, watchers: usize) -> Result<Self, Status> {
-        let (watches, ids) = Watches::open(channel, shared.payload.prefix_range(), watchers, shared.timeout).await?;
+    fn new(watches: Watches, ids: HashSet<i64>, stamps: Stamps) -> Self {
         let by_watch = ids.into_iter().map(|id| (id, Seen::default())).collect();
         let watched = Watched { by_watch, events: Series::new("event"), misordered: 0, last_event: None };
-        Ok(Self { shared, watched: Arc::new(Mutex::new(watched)), watches })
+        Self { stamps, watched: Arc::new(Mutex::new(watched)), watches }
     }
 
     /// Counts what arrives until the stream breaks or the task is dropped.
     pub(crate) async fn run(mut self) {
         loop {
             match self.watches.next().await {
-                Ok(response) => lock(&self.watched).count(&response, self.shared.tag, self.shared.epoch),
+                Ok(response) => lock(&self.watched).count(&response, self.stamps.tag, self.stamps.epoch),
                 Err(status) => return lock(&self.watched).events.failures.record(&status),
             }
         }

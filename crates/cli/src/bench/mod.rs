@@ -11,6 +11,7 @@
 //! - `caller`: one client's calls, `v2` over the v2 API through `exchange`; `fan_out`: watchers of one prefix
 //! - `answers`: how they all wait for the server
 //! - `run`: one measured run; `tally` and `histogram`: what it counts; `report`: how that is printed
+//! - `kubernetes`: the load of a Kubernetes cluster; `prepared`: the choice between it and `run`
 //! - `compare`: the same work on two servers in turn; `bulk`: chores with much data; `spread`: their medians and ratios
 
 mod answers;
@@ -24,7 +25,9 @@ mod exchange;
 mod fan_out;
 mod figures;
 mod histogram;
+mod kubernetes;
 mod payload;
+mod prepared;
 mod progress;
 mod report;
 mod run;

@@ -36,14 +36,14 @@ pub(crate) struct Payload {
 }
 
 /// Spreads the bits of `value` (the finalizer of SplitMix64).
-fn mix(value: u64) -> u64 {
+pub(crate) fn mix(value: u64) -> u64 {
     let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)
 }
 
 /// Maps a random word to `0..bound` without a bias worth naming.
-fn below(word: u64, bound: u64) -> u64 {
+pub(crate) fn below(word: u64, bound: u64) -> u64 {
     ((u128::from(word) * u128::from(bound)) >> 64) as u64
 }
 
@@ -100,10 +100,15 @@ impl Payload {
     /// A value that says which run wrote it and carries one word, see [`read_stamp`].
     pub(crate) fn stamped_value(&self, number: u64, tag: u64, word: u64) -> Bytes {
         let mut value = self.value(number).to_vec();
-        value[..8].copy_from_slice(&tag.to_le_bytes());
-        value[8..16].copy_from_slice(&word.to_le_bytes());
+        write_stamp(&mut value, tag, word);
         value.into()
     }
+}
+
+/// Overwrites the first [`STAMP_BYTES`] of the value.
+pub(crate) fn write_stamp(value: &mut [u8], tag: u64, word: u64) {
+    value[..8].copy_from_slice(&tag.to_le_bytes());
+    value[8..16].copy_from_slice(&word.to_le_bytes());
 }
 
 /// The word of a value stamped with `tag`; `None` if the value is someone else's.

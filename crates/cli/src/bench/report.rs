@@ -51,6 +51,7 @@ pub(crate) fn describe(work: Work) -> String {
         Work::V2(V2Call::Set) => "v2 set".to_owned(),
         Work::V2(V2Call::Get) => "v2 get".to_owned(),
         Work::V2(V2Call::Fill) => "v2 fill".to_owned(),
+        Work::Kubernetes(cluster) => format!("Kubernetes with {}", counted(cluster.nodes, "node")),
     }
 }
 
@@ -66,6 +67,12 @@ pub(crate) fn describe_load(work: Work, load: &Load) -> String {
         Pace::PerSecond(rate) => format!(" at {}/s", decimal(rate)),
     };
     let shape = &load.shape;
+    if let Work::Kubernetes(cluster) = work {
+        let compaction =
+            cluster.compaction.map_or("no compaction".to_owned(), |period| format!("compaction every {period:?}"));
+        let (servers, objects) = (counted(load.connections as u64, "API server"), counted(shape.key_space, "object"));
+        return format!("{servers}, {objects}, writes for {amount}{pace}, {compaction}");
+    }
     format!(
         "{} on {}, {amount}{pace}, {} of {}, values of {}",
         counted(load.clients as u64, "client"),
@@ -110,8 +117,9 @@ fn latencies(measurement: &Measurement) -> Table {
     let mut head = vec!["latency", "succeeded", "failed", "per second"];
     head.extend(measurement.headline.latency.summary().map(|(name, _)| name));
     let mut table = Table::new(head);
-    // The headline of a fan-out is one of its parts, which has its own line.
-    let whole = (!matches!(measurement.work, Work::Watch { .. })).then_some(&measurement.headline);
+    // The headline of a fan-out or of the Kubernetes load is one of its parts, which has its own line.
+    let whole =
+        (!matches!(measurement.work, Work::Watch { .. } | Work::Kubernetes(_))).then_some(&measurement.headline);
     let parts: &[Series] = match &measurement.parts[..] {
         [_] => &[],
         parts => parts,
@@ -171,7 +179,7 @@ pub(crate) fn json_of(measurement: &Measurement) -> Value {
     let object = value.as_object_mut().expect("a series is an object");
     object.remove("name");
     object.insert("work".into(), json!(describe(measurement.work)));
-    object.insert("load".into(), load_json(load));
+    object.insert("load".into(), load_json(measurement.work, load));
     object.insert("endpoints".into(), json!(measurement.endpoints));
     object.insert("seconds".into(), json!(measurement.elapsed.as_secs_f64()));
     object.insert("interrupted".into(), json!(measurement.interrupted));
@@ -181,7 +189,7 @@ pub(crate) fn json_of(measurement: &Measurement) -> Value {
 }
 
 /// The load as JSON.
-pub(crate) fn load_json(load: &Load) -> Value {
+pub(crate) fn load_json(work: Work, load: &Load) -> Value {
     let (calls, time) = match load.limit {
         Limit::Calls(total) => (json!(total), Value::Null),
         Limit::Time(time) => (Value::Null, json!(time.as_secs_f64())),
@@ -190,7 +198,7 @@ pub(crate) fn load_json(load: &Load) -> Value {
         Pace::Unpaced => 0.0,
         Pace::PerSecond(rate) => rate,
     };
-    json!({
+    let mut value = json!({
         "clients": load.clients,
         "connections": load.connections,
         "total": calls,
@@ -203,7 +211,15 @@ pub(crate) fn load_json(load: &Load) -> Value {
         "seed": load.shape.seed,
         "timeout_seconds": load.timeout.as_secs_f64(),
         "threads": load.threads,
-    })
+    });
+    if let Work::Kubernetes(cluster) = work {
+        value["nodes"] = json!(cluster.nodes);
+        value["compaction_seconds"] = json!(cluster.compaction.map(|period| period.as_secs_f64()));
+        // Each kind of object has its own sizes.
+        value["key_size"] = Value::Null;
+        value["value_size"] = Value::Null;
+    }
+    value
 }
 
 fn series_json(series: &Series, measurement: &Measurement) -> Value {
@@ -223,4 +239,4 @@ fn series_json(series: &Series, measurement: &Measurement) -> Value {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

@@ -6,7 +6,7 @@
 use super::arguments::{Load, Preparation, V2Call, Work};
 use super::caller::{Caller, Shared, kinds};
 use super::connect::{Connection, connect};
-use super::fan_out::FanOut;
+use super::fan_out::{FanOut, Stamps};
 use super::figures::milliseconds;
 use super::progress::{PERIOD, Progress, ProgressLine};
 use super::schedule::{Limit, Pace, Schedule};
@@ -14,6 +14,7 @@ use super::tally::{Series, Tally};
 use super::v2::v2_callers;
 use crate::ctl::interrupted;
 use anyhow::{Context, bail};
+use quorate_proto::etcdserverpb::WatchCreateRequest;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,7 +28,7 @@ pub(crate) struct Measurement {
     pub(crate) load: Load,
     pub(crate) endpoints: Vec<String>,
     pub(crate) elapsed: Duration,
-    /// What the run is judged by: the events of a fan-out, else all calls.
+    /// What the run is judged by: the events of a fan-out, the writes of the Kubernetes load, else all calls.
     pub(crate) headline: Series,
     /// Each kind of call; at least one.
     pub(crate) parts: Vec<Series>,
@@ -35,7 +36,8 @@ pub(crate) struct Measurement {
     pub(crate) notes: Vec<(&'static str, u64)>,
     /// Whether the user ended the run before its limit.
     pub(crate) interrupted: bool,
-    /// Whether the server answered wrongly: watch events lost, repeated or out of order.
+    /// Whether the server answered wrongly: watch events lost, repeated or out of order. A failed write of the Kubernetes
+    /// load counts too.
     pub(crate) wrong: bool,
 }
 
@@ -118,12 +120,15 @@ pub(crate) async fn measure(
         Work::V2(_) => Vec::new(),
         _ => connect(endpoints, &load.access, load.connections, load.timeout).await?,
     };
-    let tag = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
-    let shared = Arc::new(Shared::new(work, load, tag));
+    let shared = Arc::new(Shared::new(work, load, run_tag()));
     let mut readers = JoinSet::new();
     let (fan_out, caller_channels) = match work {
         Work::Watch { watchers } => {
-            let (fan_out, streams) = FanOut::open(&shared, &channels, watchers).await.context("opening the watches")?;
+            let (key, range_end) = shared.payload.prefix_range();
+            let create = WatchCreateRequest { key, range_end, ..Default::default() };
+            let stamps = Stamps { tag: shared.tag, epoch: shared.epoch };
+            let opened = FanOut::open(&create, stamps, &channels, watchers, load.timeout).await;
+            let (fan_out, streams) = opened.context("opening the watches")?;
             for stream in streams {
                 readers.spawn(stream.run());
             }
@@ -151,21 +156,10 @@ pub(crate) async fn measure(
         clients.spawn(caller.run(schedule.clone()));
     }
     let counts = Counts { tallies, fan_out };
-    let mut end = pin!(end_of(clients, &counts, load.timeout));
-    let mut interruption = pin!(interrupted());
-    let mut ticks = tokio::time::interval(PERIOD);
-    let mut line = ProgressLine::start(progress);
-    let (end, interrupted) = loop {
-        tokio::select! {
-            end = &mut end => break (end?, false),
-            () = &mut interruption => break (Instant::now(), true),
-            _ = ticks.tick() => {
-                let (done, failed) = counts.so_far();
-                line.update(done, failed);
-            }
-        }
+    let (end, interrupted) = match attend(end_of(clients, &counts, load.timeout), progress, || counts.so_far()).await {
+        Some(end) => (end?, false),
+        None => (Instant::now(), true),
     };
-    drop(line);
 
     let mut parts: Vec<Series> = kinds(work).iter().map(|name| Series::new(name)).collect();
     for tally in &counts.tallies {
@@ -194,6 +188,33 @@ pub(crate) async fn measure(
         }
     }
     Ok(measurement)
+}
+
+/// A number that tells the values of a run from those of other runs.
+pub(crate) fn run_tag() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
+}
+
+/// Waits for the work, and shows how many calls have succeeded and failed so far. Returns `None` if the user interrupts.
+pub(crate) async fn attend<T>(
+    work: impl Future<Output = T>,
+    progress: &Progress,
+    so_far: impl Fn() -> (u64, u64),
+) -> Option<T> {
+    let mut work = pin!(work);
+    let mut interruption = pin!(interrupted());
+    let mut ticks = tokio::time::interval(PERIOD);
+    let mut line = ProgressLine::start(progress);
+    loop {
+        tokio::select! {
+            outcome = &mut work => return Some(outcome),
+            () = &mut interruption => return None,
+            _ = ticks.tick() => {
+                let (done, failed) = so_far();
+                line.update(done, failed);
+            }
+        }
+    }
 }
 
 /// The clients, spread over the channels, and a tally for each channel.

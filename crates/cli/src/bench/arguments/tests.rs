@@ -210,3 +210,33 @@ fn exit_codes_of_usage() {
     let code = |line: &str| parse(&[line.to_owned()], |_| None).expect_err(line).exit_code();
     assert_eq!((code("--help"), code("nonsense"), code("--nonsense")), (0, 2, 2));
 }
+
+#[test]
+fn the_nodes_decide_the_kubernetes_load() {
+    let (work, load, _) = load("kubernetes --nodes 3000 --duration 30s");
+    assert_eq!(work, Work::Kubernetes(Kubernetes { nodes: 3000, compaction: None }));
+    assert_eq!((load.limit, load.pace), (Limit::Time(Duration::from_secs(30)), Pace::PerSecond(490.0)));
+    assert_eq!((load.shape.key_prefix.as_str(), load.shape.key_space), ("bench/", 36_000));
+
+    check_refused("kubernetes --nodes 0", "--nodes");
+    check_refused("kubernetes --rate 5", "--rate");
+    check_refused("kubernetes --key-prefix=", "must not be empty");
+    check_refused("compare --a a:1 --b b:2 kubernetes --endpoints c:3", "not from --endpoints");
+}
+
+#[test]
+fn kubernetes_compacts_a_running_cluster_only_on_request() {
+    let work = |period_s: Option<u64>| {
+        Work::Kubernetes(Kubernetes { nodes: 1000, compaction: period_s.map(Duration::from_secs) })
+    };
+    assert_eq!(load("kubernetes --endpoints a:1").0, work(None));
+    assert_eq!(load("kubernetes --compact --endpoints a:1").0, work(Some(10)));
+    assert_eq!(load("kubernetes --compact 5m").0, work(Some(300)));
+    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes").work, work(None));
+    assert_eq!(plan("compare --a a:1 --b b:2 kubernetes --compact").work, work(Some(10)));
+
+    // Any file passes for a program until it is started.
+    let started = "compare --binary-a Cargo.toml --binary-b Cargo.toml kubernetes";
+    assert_eq!(plan(started).work, work(Some(10)));
+    assert_eq!(plan(&format!("{started} --compact=30s")).work, work(Some(30)));
+}

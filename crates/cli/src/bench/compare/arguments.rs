@@ -3,7 +3,7 @@
 use super::cluster::Recipe;
 use super::{Pair, Plan, Side};
 use crate::bench::arguments::{
-    Preparation, StartArguments, V2Call, Work, WorkArguments, checked_work, endpoint_urls, program, ranged,
+    Kubernetes, Preparation, StartArguments, V2Call, Work, WorkArguments, checked_work, endpoint_urls, program, ranged,
 };
 use clap::Args;
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ Examples:
 
 Each round runs the work on A, then on B. The table gives the median of the rounds with the lowest and the highest in
 brackets, and the median of the ratios A / B of each round. With --binary-a and --binary-b each run has a fresh cluster
-on loopback; range, mixed and v2-get then write every key once before they are measured. CPU time is that of all members while
-the work runs, from /proc; memory (the peak since start) and disk are those of the largest member. A program named
-`quorate` is started as `quorate server`.";
+on loopback; range, mixed and v2-get then write every key once before they are measured, and kubernetes compacts. CPU time is
+that of all members while the work runs, from /proc; memory (the peak since start) and disk are those of the largest
+member. A program named `quorate` is started as `quorate server`.";
 
 #[derive(Args, Debug)]
 pub(crate) struct CompareArguments {
@@ -59,8 +59,8 @@ pub(crate) struct CompareArguments {
 
 impl CompareArguments {
     pub(crate) fn checked(&self) -> Result<Plan, String> {
-        let (work, mut load) = checked_work(&self.work)?;
-        if !self.work.load().endpoints.is_empty() {
+        let (mut work, mut load) = checked_work(&self.work)?;
+        if !self.work.endpoints().is_empty() {
             return Err("compare takes its servers from --a and --b, not from --endpoints".to_owned());
         }
         let sides = match (&self.a[..], &self.b[..], &self.binary_a, &self.binary_b) {
@@ -78,6 +78,10 @@ impl CompareArguments {
             ([], [], Some(a), Some(b)) => {
                 if matches!(work, Work::Range { .. } | Work::Mixed { .. } | Work::V2(V2Call::Get)) {
                     load.preparation = Preparation::Fill;
+                }
+                // These clusters hold nobody else's history.
+                if let Work::Kubernetes(cluster) = &mut work {
+                    cluster.compaction.get_or_insert(Kubernetes::COMPACTION_DEFAULT);
                 }
                 let members = self.members.unwrap_or(1) as usize;
                 let started = |binary| Side::Started(Recipe { binary, members, start: self.start.clone() });

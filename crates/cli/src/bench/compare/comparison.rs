@@ -3,7 +3,9 @@
 //! It owns which figures are compared, and the words around their table.
 
 use super::plan::{Pair, Plan};
-use crate::bench::figures::mebibytes;
+use crate::bench::arguments::Work;
+use crate::bench::figures::{mebibytes, milliseconds};
+use crate::bench::kubernetes::Part;
 use crate::bench::report::{describe, describe_load, json_of, load_json};
 use crate::bench::run::Measurement;
 use crate::bench::spread::{self, Line, Spread};
@@ -56,6 +58,20 @@ const FIGURES: [Figure; 8] = [
     Figure { name: "failed", unit: "calls", of: |sample| Some(sample.measurement.failed() as f64) },
 ];
 
+/// The further lines of the Kubernetes load, whose throughput and latency are those of its writes.
+const KUBERNETES_FIGURES: [Figure; 4] = [
+    Figure { name: "watch delay p50", unit: "ms", of: |sample| percentile_ms(sample, Part::WatchDelay, 500) },
+    Figure { name: "watch delay p99", unit: "ms", of: |sample| percentile_ms(sample, Part::WatchDelay, 990) },
+    Figure { name: "page p50", unit: "ms", of: |sample| percentile_ms(sample, Part::Page, 500) },
+    Figure { name: "page p99", unit: "ms", of: |sample| percentile_ms(sample, Part::Page, 990) },
+];
+
+/// A part without a success has no latency.
+fn percentile_ms(sample: &Sample, part: Part, thousandths: u64) -> Option<f64> {
+    let latency = &sample.measurement.parts[part as usize].latency;
+    (latency.count() > 0).then(|| milliseconds(latency.percentile_ns(thousandths)))
+}
+
 fn cpu_seconds_per_100_000(sample: &Sample) -> Option<f64> {
     let succeeded = sample.measurement.headline.latency.count();
     let usage = sample.usage?;
@@ -68,9 +84,14 @@ impl Comparison {
         self.samples.a.iter().chain(&self.samples.b).all(|sample| sample.measurement.is_sound())
     }
 
+    fn figures(&self) -> impl Iterator<Item = &'static Figure> {
+        let further: &[Figure] = if matches!(self.plan.work, Work::Kubernetes(_)) { &KUBERNETES_FIGURES } else { &[] };
+        FIGURES.iter().chain(further)
+    }
+
     fn lines(&self) -> Vec<Line> {
         let runs = [&self.samples.a[..], &self.samples.b[..]];
-        FIGURES.iter().map(|figure| Line::of(figure.name, figure.unit, &runs, figure.of)).collect()
+        self.figures().map(|figure| Line::of(figure.name, figure.unit, &runs, figure.of)).collect()
     }
 
     fn table(&self) -> Table {
@@ -141,11 +162,11 @@ pub(crate) fn json(comparison: &Comparison) -> Value {
     };
     json!({
         "work": describe(plan.work),
-        "load": load_json(&plan.load),
+        "load": load_json(plan.work, &plan.load),
         "members": plan.sides.a.members(),
         "rounds": plan.rounds,
         "names": {"a": plan.names.a, "b": plan.names.b},
-        "figures": FIGURES.iter().zip(comparison.lines()).map(line_json).collect::<Vec<_>>(),
+        "figures": comparison.figures().zip(comparison.lines()).map(line_json).collect::<Vec<_>>(),
         "runs": {
             "a": samples.a.iter().map(run_json).collect::<Vec<_>>(),
             "b": samples.b.iter().map(run_json).collect::<Vec<_>>(),

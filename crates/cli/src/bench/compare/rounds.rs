@@ -6,8 +6,9 @@
 use super::cluster::{Cluster, Recipe};
 use super::comparison::{Comparison, Sample, Usage};
 use super::plan::{Pair, Plan, Side};
+use crate::bench::prepared::{Prepared, prepare};
 use crate::bench::progress::Progress;
-use crate::bench::run::{Measurement, measure, prepare};
+use crate::bench::run::Measurement;
 use anyhow::{Context, bail};
 
 /// Runs the whole plan.
@@ -33,17 +34,17 @@ async fn sample(plan: &Plan, side: &Side, name: String, round: usize, progress: 
 }
 
 async fn on_running(plan: &Plan, endpoints: &[String], progress: &Progress) -> anyhow::Result<Sample> {
-    prepare(plan.work, &plan.load, endpoints, progress).await?;
-    Ok(Sample { measurement: measured(plan, endpoints, progress).await?, usage: None })
+    let prepared = prepare(plan.work, &plan.load, endpoints, progress).await?;
+    Ok(Sample { measurement: measured(plan, prepared, endpoints, progress).await?, usage: None })
 }
 
 async fn on_started(plan: &Plan, recipe: &Recipe, progress: &Progress) -> anyhow::Result<Sample> {
     progress.show_title();
     let cluster = Cluster::start(recipe).await?;
     let endpoints = cluster.endpoints();
-    prepare(plan.work, &plan.load, &endpoints, progress).await?;
+    let prepared = prepare(plan.work, &plan.load, &endpoints, progress).await?;
     let cpu_seconds_before = cluster.cpu_seconds()?;
-    let measurement = measured(plan, &endpoints, progress).await?;
+    let measurement = measured(plan, prepared, &endpoints, progress).await?;
     let usage = Usage {
         cpu_seconds: cluster.cpu_seconds()? - cpu_seconds_before,
         peak_memory_bytes: cluster.peak_memory_bytes()?,
@@ -54,8 +55,13 @@ async fn on_started(plan: &Plan, recipe: &Recipe, progress: &Progress) -> anyhow
     Ok(Sample { measurement, usage: Some(usage) })
 }
 
-async fn measured(plan: &Plan, endpoints: &[String], progress: &Progress) -> anyhow::Result<Measurement> {
-    let measurement = measure(plan.work, &plan.load, endpoints, progress).await?;
+async fn measured(
+    plan: &Plan,
+    prepared: Prepared,
+    endpoints: &[String],
+    progress: &Progress,
+) -> anyhow::Result<Measurement> {
+    let measurement = prepared.measure(&plan.load, endpoints, progress).await?;
     if measurement.interrupted {
         bail!("interrupted");
     }

@@ -1,7 +1,7 @@
 //! Medians, ratios and the printed forms of a comparison.
 
 use super::*;
-use crate::bench::arguments::{Load, Preparation, Work};
+use crate::bench::arguments::{Kubernetes, Load, Preparation, Work};
 use crate::bench::compare::cluster::Recipe;
 use crate::bench::compare::plan::Side;
 use crate::bench::payload::Shape;
@@ -124,4 +124,21 @@ fn failures_and_wrong_answers_are_named() {
     assert!(text.contains("A, round 3: 7 events lost\n"), "{text}");
     assert!(text.contains("B, round 2: 1 failed: put: NotFound: gone\n"), "{text}");
     assert!(markdown(&comparison).contains("\n- A, round 3: 7 events lost\n"));
+}
+
+#[test]
+fn kubernetes_adds_watch_delay_and_pages() {
+    let mut comparison = comparison();
+    assert!(!text(&comparison).contains("watch delay"));
+    comparison.plan.work = Work::Kubernetes(Kubernetes { nodes: 5, compaction: None });
+    for (samples, delay_ns) in [(&mut comparison.samples.a, 1_000_000), (&mut comparison.samples.b, 4_000_000)] {
+        for sample in samples {
+            sample.measurement.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
+            sample.measurement.parts[Part::WatchDelay as usize].latency.record(delay_ns);
+        }
+    }
+
+    let figures = &json(&comparison)["figures"];
+    assert_eq!((&figures[9]["figure"], &figures[9]["ratio"]["median"]), (&json!("watch delay p99"), &json!(0.25)));
+    assert_eq!((&figures[11]["figure"], &figures[11]["a"]), (&json!("page p99"), &Value::Null));
 }
