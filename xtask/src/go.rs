@@ -103,6 +103,13 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
     OLD_PROGRAMS.iter().try_for_each(|program| program.provide(&bin))
 }
 
+/// Provides etcd 3.4 alone, and returns its path.
+pub(crate) fn old_etcd() -> Result<PathBuf> {
+    let [_, etcd] = &OLD_PROGRAMS;
+    etcd.provide(&test_bin())?;
+    Ok(test_bin().join("etcd-old"))
+}
+
 /// Whether there is a Go that can build all this.
 pub(crate) fn is_there() -> bool {
     // Asked in the module's folder: there an older go fetches the toolchain that go.mod names, and answers as that.
@@ -149,7 +156,7 @@ impl OldProgram {
             .collect::<Vec<_>>();
         let found = || candidates.iter().find(|path| self.is_at(path));
         if found().is_none() {
-            println!("unpacking Debian's {package}");
+            eprintln!("unpacking Debian's {package}");
             std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
             let unpack =
                 format!("apt-get download -q {package} && dpkg-deb -x {package}_*.deb . && rm {package}_*.deb");

@@ -9,6 +9,7 @@ mod failures;
 mod go;
 mod last_release;
 mod lints;
+mod performance;
 mod run;
 mod rust_clients;
 mod slowest;
@@ -29,6 +30,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test PART [PATTERN]
                  the tests of one crate (store) or Go suite (cluster) whose names match; go/backup names the suite
   soak MINUTES   the simulator, random requests and real faults, for about so long and with new seeds
+  performance [PART...]
+                 measures the release build beside etcd and prints the tables of docs/performance.md
   ci             the same as test --lints
   ci-lints       formatters, linters, documentation, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
@@ -46,6 +49,10 @@ fn main() -> ExitCode {
         ["test", part] => steps::test_part(part, None),
         ["test", part, pattern] => steps::test_part(part, Some(pattern)),
         ["soak", minutes] => minutes.parse().context("soak takes a number of minutes").and_then(soak::soak),
+        ["performance", rest @ ..] => match performance::measure(rest) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => Err(error),
+        },
         ["ci-lints"] => lints::lints(),
         ["tidy"] => lints::tidy(),
         ["test-clients"] => steps::test_clients(),

@@ -22,9 +22,9 @@ func OursIsQuorate(t testing.TB) bool {
 }
 
 // ownFlags has clients served as on a machine with many processors in half of the tests. Their names say in which, so that a run
-// repeats.
+// repeats. A program that is no test measures the defaults.
 func ownFlags(t testing.TB, binary string) []string {
-	if !IsQuorate(t, binary) || crc32.ChecksumIEEE([]byte(t.Name()))%2 == 0 {
+	if !testing.Testing() || !IsQuorate(t, binary) || crc32.ChecksumIEEE([]byte(t.Name()))%2 == 0 {
 		return nil
 	}
 	return []string{"--quorate-client-threads=3"}

@@ -1,0 +1,63 @@
+package main
+
+// The part keys measures one member with many small keys, or with much history.
+
+import (
+	"context"
+	"fmt"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate/tests/harness"
+)
+
+func keys(ctx context.Context) {
+	title := func(count int) string { return grouped(count) + " keys with values of 256 random bytes, one member" }
+	million := scaled(1_000_000)
+	table(ctx, title(million), func(r *run) { ranges(r, storeKeys(r, million, 1), million) }, quorate, etcd)
+	table(ctx, title(10*million), func(r *run) { storeKeys(r, 10*million, 1) }, quorate)
+
+	// A transaction must not write a key twice.
+	count := max(putsPerTransaction, million/10)
+	versions := map[string]int{"50 versions of each": 50, "1 version of each": 1}
+	table(ctx, "History in Quorate: "+title(count), func(r *run) { storeKeys(r, count, versions[r.title]) },
+		subject{"50 versions of each", quorate.binary}, subject{"1 version of each", quorate.binary})
+}
+
+func storeKeys(r *run, count, versions int) *harness.Server {
+	c := r.start(1)
+	member := c.Members[0]
+	r.fill(member, count*versions, smallPuts(count))
+	r.addBytes("memory after the writes", member.Memory())
+
+	// The kill follows the writes at once, so that the member has a log to replay.
+	r.restart(c, syscall.SIGKILL)
+	r.awaitCompression(member)
+	r.restart(c, syscall.SIGTERM)
+	r.addBytes("memory after the restart", member.Memory())
+	r.addBytes("disk", diskUsed(member.DataDir))
+	return member
+}
+
+func ranges(r *run, member *harness.Server, count int) {
+	client := r.clients(1, member)[0]
+	median := func(rounds int, options ...clientv3.OpOption) time.Duration {
+		var times samples
+		r.callers(1, upTo(rounds), func(_, _ int) error {
+			defer times.add(time.Now())
+			reply, err := client.Get(r.ctx, smallPrefix, append(options, clientv3.WithPrefix())...)
+			if err == nil && reply.Count != int64(count) {
+				err = fmt.Errorf("the member has %d keys instead of %d", reply.Count, count)
+			}
+			return err
+		})
+		return times.quantile(0.5)
+	}
+
+	r.addMillis("count of all keys: median", median(5, clientv3.WithCountOnly()))
+	r.addMillis("page of 500: median", median(5, clientv3.WithLimit(500)))
+	extra := r.extraMemory(member, func() { r.addSeconds("list of all keys", median(1)) })
+	r.addBytes("list of all keys: additional memory", extra)
+}

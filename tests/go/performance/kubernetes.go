@@ -1,0 +1,235 @@
+package main
+
+// The part kubernetes plays the store's side of a large cluster: three API servers write at a fixed rate, watch, read and compact.
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate/tests/harness"
+)
+
+// A resource is a kind of object. Only pods are real; the others are the first bytes of a pod, in their usual size.
+type resource struct {
+	prefix string
+	// Events have no objects at the start. Each write makes a new one with a lease, and the API servers do not watch them.
+	objectsPerNode int
+	size           int
+	// Each node causes one write in so many seconds.
+	period float64
+}
+
+var resources = []resource{
+	{"/registry/leases/kube-node-lease/", 1, 450, 10},
+	{"/registry/minions/", 1, 8000, 300},
+	{podPrefix, 10, 0, 25},
+	{"/registry/events/", 0, 700, 50},
+}
+
+// An object is what the API servers know of a key. Its lock orders the key's writes.
+type object struct {
+	sync.Mutex
+	revision, version int64
+}
+
+type change struct {
+	key     string
+	version int64
+}
+
+type kubeLoad struct {
+	*run
+	maker   *podMaker
+	nodes   int
+	servers []*clientv3.Client
+	objects map[string]*object
+	lease   clientv3.LeaseID
+	// due holds the time at which each change was due.
+	due                          sync.Map
+	writes, delays, reads, pages samples
+	// unseen counts the events that watchers have yet to get.
+	failedWrites, failedOthers, unseen, revision atomic.Int64
+}
+
+func kubernetes(ctx context.Context) {
+	nodes, length := scaled(3000), seconds(20)
+	table(ctx, fmt.Sprintf("Kubernetes: %s nodes and %s pods for %s, three members", grouped(nodes), grouped(10*nodes), length), func(r *run) {
+		pods, members := r.pods(), r.start(3).Members
+		k := &kubeLoad{run: r, maker: pods, nodes: nodes, servers: r.clients(3, members...), objects: map[string]*object{}}
+		k.populate(members[0])
+		r.awaitCompression(members...)
+		k.watch()
+		writtenBefore := r.deviceWrites()
+		used := r.during(members, func() { k.play(length) })
+
+		r.add("CPU of all members", used.percent(), ofACore)
+		r.addBytes("disk used by a member", largest(members, func(m *harness.Server) int { return diskUsed(m.DataDir) }))
+		if writtenBefore > 0 {
+			r.addBytes("written to the device, as the device counts", r.deviceWrites()-writtenBefore)
+		}
+		r.addBytes("page cache dirtied by all members (`write_bytes`)", used.dirtiedBytes)
+		r.addBytes("peak memory of a member", largest(members, (*harness.Server).MemoryPeak))
+		r.addMillis("write: p99", k.writes.quantile(0.99))
+		r.addMillis("watch delay: p99", k.delays.quantile(0.99))
+		r.addMillis("consistent read: p99", k.reads.quantile(0.99))
+		r.add("consistent reads/s, of 150 offered", math.Round(float64(len(k.reads.all))/length.Seconds()), perSecond)
+		r.addMillis("page of 500 pods: median", k.pages.quantile(0.5))
+		r.add(fmt.Sprintf("failed writes, at %.0f a second", writeRate(nodes)), float64(k.failedWrites.Load()), plain)
+		r.add("failed reads and compactions", float64(k.failedOthers.Load()), plain)
+		r.add("events that did not arrive", float64(max(0, k.unseen.Load())), plain)
+	}, quorate, etcd)
+}
+
+func writeRate(nodes int) (rate float64) {
+	for _, kind := range resources {
+		rate += float64(nodes) / kind.period
+	}
+	return rate
+}
+
+func (k *kubeLoad) encode(kind resource, i, version int) (key string, value []byte) {
+	pods, count := k.maker, 10*k.nodes
+	if kind.prefix == podPrefix {
+		value = pods.value(nil, i, count, version)
+		return pods.key(value), value
+	}
+	value = pods.value(nil, (i+version)%count, count, version)
+	return fmt.Sprintf("%s%016x", kind.prefix, scatter(i)), value[:kind.size]
+}
+
+func (k *kubeLoad) populate(member *harness.Server) {
+	for _, kind := range resources {
+		k.fill(member, kind.objectsPerNode*k.nodes, func(i int, put *pb.PutRequest) {
+			key, value := k.encode(kind, i, 0)
+			put.Key, put.Value = []byte(key), value
+		})
+	}
+
+	stored, err := k.servers[0].Get(k.ctx, "/registry/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
+	k.must(err)
+	for _, kv := range stored.Kvs {
+		k.objects[string(kv.Key)] = &object{revision: kv.ModRevision, version: kv.Version}
+	}
+	k.revision.Store(stored.Header.Revision)
+	lease, err := k.servers[0].Grant(k.ctx, 3660)
+	k.must(err)
+	k.lease = lease.ID
+}
+
+func (k *kubeLoad) watch() {
+	for _, server := range k.servers {
+		for _, kind := range resources {
+			if kind.objectsPerNode == 0 {
+				continue
+			}
+			replies := server.Watch(k.ctx, kind.prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(k.revision.Load()+1))
+			go func() {
+				for reply := range replies {
+					for _, event := range reply.Events {
+						if due, found := k.due.Load(change{string(event.Kv.Key), event.Kv.Version}); found {
+							k.delays.add(due.(time.Time))
+							k.unseen.Add(-1)
+						}
+					}
+				}
+			}()
+		}
+	}
+}
+
+func (k *kubeLoad) play(length time.Duration) {
+	var stops []func()
+	for _, kind := range resources {
+		stops = append(stops, k.paced(float64(k.nodes)/kind.period, func(i int, due time.Time) { k.write(kind, i, due) }))
+	}
+
+	// An API server asks for the newest revision before it answers from its cache.
+	for _, server := range k.servers {
+		stops = append(stops, k.repeat(20*time.Millisecond, &k.reads, func() error {
+			_, err := server.Get(k.ctx, podPrefix, clientv3.WithPrefix(), clientv3.WithLimit(1))
+			return err
+		}))
+	}
+	page := 0
+	stops = append(stops, k.repeat(length/20, &k.pages, func() error {
+		// Pages begin in the first half of the namespaces, so that they are full.
+		page++
+		from := podPrefix + string(rune('a'+page%13))
+		_, err := k.servers[1].Get(k.ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(podPrefix)), clientv3.WithLimit(500))
+		return err
+	}))
+	// Each of two compactions goes up to the revision at the one before.
+	previous := k.revision.Load()
+	stops = append(stops, k.repeat(length*2/5, new(samples), func() error {
+		revision := previous
+		previous = k.revision.Load()
+		_, err := k.servers[2].Compact(k.ctx, revision)
+		return err
+	}))
+
+	k.sleep(length)
+	var stopping sync.WaitGroup
+	for _, stop := range stops {
+		stopping.Go(stop)
+	}
+	stopping.Wait()
+	patient := lasting(5 * time.Second)
+	k.await(func() bool { return k.unseen.Load() <= 0 || !patient(0) })
+}
+
+// repeat makes one call at a time, and skips the turns that a slow call misses.
+func (k *kubeLoad) repeat(period time.Duration, times *samples, call func() error) (stop func()) {
+	var busy sync.Mutex
+	return k.paced(1/period.Seconds(), func(i int, _ time.Time) {
+		if i == 0 || !busy.TryLock() {
+			return
+		}
+		defer busy.Unlock()
+		began := time.Now()
+		if call() != nil {
+			k.failedOthers.Add(1)
+			return
+		}
+		times.add(began)
+	})
+}
+
+// write makes the API server's guarded update.
+func (k *kubeLoad) write(kind resource, i int, due time.Time) {
+	isEvent := kind.objectsPerNode == 0
+	which := i
+	if !isEvent {
+		which = i * 7919 % (kind.objectsPerNode * k.nodes)
+	}
+	key, value := k.encode(kind, which, i+1)
+	known, put := k.objects[key], clientv3.OpPut(key, string(value))
+	if isEvent {
+		known, put = new(object), clientv3.OpPut(key, string(value), clientv3.WithLease(k.lease))
+	}
+
+	known.Lock()
+	defer known.Unlock()
+	k.due.Store(change{key, known.version + 1}, due)
+	ctx, cancel := context.WithTimeout(k.ctx, 10*time.Second)
+	defer cancel()
+	reply, err := k.servers[i%len(k.servers)].Txn(ctx).
+		If(clientv3.Compare(clientv3.ModRevision(key), "=", known.revision)).Then(put).Else(clientv3.OpGet(key)).Commit()
+	if err != nil || !reply.Succeeded {
+		k.failedWrites.Add(1)
+		return
+	}
+
+	k.writes.add(due)
+	known.revision, known.version = reply.Header.Revision, known.version+1
+	k.revision.Store(known.revision)
+	if !isEvent {
+		k.unseen.Add(int64(len(k.servers)))
+	}
+}

@@ -1,0 +1,123 @@
+// Command performance measures Quorate beside etcd and prints the tables of docs/performance.md. It judges nothing.
+//
+// QUORATE_BIN, PEER_BIN, PEER_UTL and OLD_ETCD name the programs. Members listen on loopback, and their data lies below TMPDIR.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"syscall"
+	"time"
+
+	"quorate/tests/harness"
+)
+
+var (
+	scale     = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
+	gigabytes = flag.Float64("gigabytes", 30, "size of the store in the part pods")
+	budget    = flag.Duration("budget", 14*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
+	echoAt    = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
+)
+
+type part struct {
+	name    string
+	measure func(context.Context)
+	// Earlier parts must leave this share of the budget.
+	share float64
+}
+
+var parts = []part{
+	{"kubernetes", kubernetes, 0.07},
+	{"calls", calls, 0.09},
+	{"keys", keys, 0.25},
+	{"pods", largeStore, 0.33},
+	{"others", others, 0.15},
+}
+
+// These are the measured programs, and Quorate under the name that offers its tools.
+var (
+	quorate, etcd, oldEtcd subject
+	tools                  string
+)
+
+func main() {
+	log.SetFlags(0)
+	flag.Parse()
+	if *echoAt != "" {
+		log.Fatal(echo(*echoAt))
+	}
+	chosen := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return flag.NArg() > 0 && !slices.Contains(flag.Args(), p.name) })
+	if len(chosen) < flag.NArg() || os.Getenv("QUORATE_BIN") == "" {
+		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [kubernetes] [calls] [keys] [pods] [others]")
+	}
+
+	// The load shares the processors with the members, so it trades memory for fewer collections.
+	debug.SetGCPercent(400)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	whole := &run{ctx: ctx}
+	whole.do(func(r *run) {
+		r.must(os.Setenv("TMPDIR", r.TempDir()))
+		findPrograms(r)
+		printMachine(r)
+		measureParts(ctx, chosen)
+	})
+	if anyFailed {
+		os.Exit(1)
+	}
+}
+
+func measureParts(ctx context.Context, chosen []part) {
+	end := time.Now().Add(*budget)
+	for i, p := range chosen {
+		deadline := end
+		for _, later := range chosen[i+1:] {
+			deadline = deadline.Add(-time.Duration(later.share * float64(*budget)))
+		}
+		began := time.Now()
+		limited, cancel := context.WithDeadline(ctx, deadline)
+		p.measure(limited)
+		cancel()
+		log.Printf("part %s took %.0f s", p.name, time.Since(began).Seconds())
+	}
+}
+
+func findPrograms(r *run) {
+	programs := harness.Programs(r)
+	binary, err := filepath.Abs(programs.Server)
+	r.must(err)
+
+	// Quorate chooses its program by the name that it is called by.
+	folder := r.TempDir()
+	quorate, tools = subject{"Quorate", folder + "/etcd"}, folder+"/quorate"
+	r.must(os.Symlink(binary, quorate.binary))
+	r.must(os.Symlink(binary, tools))
+
+	etcd, oldEtcd = subject{"etcd", programs.Peer}, subject{"etcd 3.4", os.Getenv("OLD_ETCD")}
+	if oldEtcd.binary == "" {
+		oldEtcd.binary = filepath.Join(repository(), "target/test-bin/etcd-old")
+	}
+}
+
+// scaled shrinks a count by -scale.
+func scaled(count int) int { return max(1, int(float64(count)**scale)) }
+
+// seconds shrinks a duration by -scale.
+func seconds(count float64) time.Duration {
+	return time.Duration(max(0.3, count**scale) * float64(time.Second))
+}
+
+// grouped writes a count with commas between thousands.
+func grouped(count int) string {
+	if count < 1000 {
+		return fmt.Sprint(count)
+	}
+	return fmt.Sprintf("%s,%03d", grouped(count/1000), count%1000)
+}

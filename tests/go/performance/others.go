@@ -1,0 +1,148 @@
+package main
+
+// The part others holds short measurements, most of them by `quorate bench`.
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"quorate/tests/harness"
+)
+
+func others(ctx context.Context) {
+	table(ctx, "256 calls in flight on 16 connections of `quorate bench`, one member", inFlight, quorate, etcd)
+	table(ctx, "The v2 API: 256 clients of `quorate bench`, one member", v2, quorate, oldEtcd)
+	table(ctx, "Beside a flood: p99 of two clients with 200 calls/s each, one member", floods, quorate, etcd)
+	table(ctx, "Continuous backup of Quorate to a folder: 5,000 puts/s, three members", continuousBackup,
+		subject{withBackup, quorate.binary}, subject{"without", quorate.binary})
+	table(ctx, "Restore: Quorate from its continuous backup, etcd from a snapshot", restore, quorate, etcd)
+	table(ctx, fmt.Sprintf("A member of three catches up on %s pods", grouped(scaled(missedPods))), catchUp, quorate)
+	table(ctx, "DNS: 32 queries in flight for 1,000 services with three instances each", queries, quorate, subject{title: "bare UDP echo"})
+}
+
+func inFlight(r *run) {
+	// The puts write nearly all keys that the gets read.
+	const load = " --clients=256 --connections=16 --key-space=2000"
+	members := r.start(1).Members
+	r.throughput("put", members, "put"+load)
+	r.throughput("get", members, "range"+load)
+	members[0].Kill()
+
+	authority := harness.NewAuthority(r, "performance")
+	members = harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
+		own := authority.Issue("member", harness.For(member.Endpoint()))
+		// Logins are not the subject, so they get the lowest cost.
+		member.Secure(authority.Trusting(), "--cert-file="+own.CertFile, "--key-file="+own.KeyFile, "--bcrypt-cost=4")
+	}).Members
+	addUser(r, r.clients(1, members...)[0])
+	access := []string{"--cacert=" + authority.File, "--user=bench:secret"}
+	r.throughput("put with TLS and a user", members, "put"+load, access...)
+	r.throughput("get with TLS and a user", members, "range"+load, access...)
+}
+
+// addUser enables authentication, with a user who may use the keys of `quorate bench`.
+func addUser(r *run, client *clientv3.Client) {
+	must := func(_ any, err error) { r.must(err) }
+	for _, name := range []string{"root", "bench"} {
+		must(client.RoleAdd(r.ctx, name))
+		must(client.UserAdd(r.ctx, name, "secret"))
+		must(client.UserGrantRole(r.ctx, name, name))
+	}
+	must(client.RoleGrantPermission(r.ctx, "bench", "bench/", "bench0", clientv3.PermissionType(clientv3.PermReadWrite)))
+	must(client.AuthEnable(r.ctx))
+}
+
+func v2(r *run) {
+	const load = " --clients=256 --key-space=2000"
+	members := r.start(1, "--enable-v2").Members
+	r.bench(members, seconds(0), "v2-get --fill"+load)()
+	r.throughput("set", members, "v2-set"+load)
+	r.throughput("get", members, "v2-get"+load)
+}
+
+func floods(r *run) {
+	for _, flood := range []struct{ name, work string }{
+		{"no flood", ""},
+		{"puts, 1,000 at a time", "put --clients=1000 --connections=4"},
+		{"puts of 100 KB, 32 at a time", "put --clients=32 --connections=1 --value-size=100000 --key-space=100"},
+		{"lists of 10 MB, 16 at a time", "range --prefix --clients=16 --connections=1 --key-prefix=" + smallPrefix},
+		{"1,000 watchers of 8 writers", "watch --watchers=1000 --connections=4"},
+	} {
+		// Each flood gets a fresh member and ends with it, so that no backlog reaches the next one.
+		inner := &run{ctx: r.ctx, subject: r.subject}
+		inner.do(func(r *run) { besideFlood(r, flood.name, flood.work) })
+		r.figures, r.failed = append(r.figures, inner.figures...), r.failed || inner.failed
+	}
+}
+
+func besideFlood(r *run, name, work string) {
+	members := r.start(1).Members
+	if strings.HasPrefix(work, "range") {
+		r.fill(members[0], 33_000, smallPuts(33_000))
+	}
+	if work != "" {
+		// The flood's generator gets idle time only, as if it ran on another machine.
+		pid, output := r.launch(append([]string{"chrt", "--idle", "0"}, benchLine(members, time.Minute, work)...)...)
+		defer func() {
+			if strings.HasPrefix(field(r.read(fmt.Sprintf("/proc/%d/status", pid)), "State"), "Z") {
+				r.Fatalf("the flood ended early: %s", output())
+			}
+		}()
+		r.sleep(seconds(0.5))
+	}
+
+	const modest = " --clients=4 --connections=1 --rate=200 --key-prefix=modest/"
+	gets, puts := r.bench(members, seconds(3), "range"+modest), r.bench(members, seconds(3), "put"+modest)
+	r.add(name+": get", gets().Latency.P99, millis)
+	r.add(name+": put", puts().Latency.P99, millis)
+}
+
+const withBackup = "with a backup"
+
+func continuousBackup(r *run) {
+	var flags []string
+	if r.title == withBackup {
+		flags = append(flags, "--quorate-backup-to="+r.TempDir())
+	}
+	members := r.start(3, flags...).Members
+	if r.title == withBackup {
+		awaitUpload(r, members[0])
+	}
+
+	var result benchResult
+	used := r.during(members, func() { result = r.bench(members, seconds(5), "put --rate=5000")() })
+	r.add("CPU of all members", used.percent(), ofACore)
+	r.add("put: p99", result.Latency.P99, millis)
+}
+
+func awaitUpload(r *run, member *harness.Server) {
+	// The status fails until the backup has begun.
+	const script = `until "$0" ctl --endpoints="$1" backup status 2>&1 | grep -q "Everything is uploaded"; do sleep 0.1; done`
+	r.output("sh", "-c", script, tools, member.ClientURL)
+}
+
+func restore(r *run) {
+	count, place, target := scaled(200_000), r.TempDir(), "--data-dir="+r.TempDir()+"/restored"
+	var line []string
+	if r.subject == quorate {
+		member := r.start(1, "--quorate-backup-to="+place).Members[0]
+		awaitUpload(r, member)
+		r.fill(member, count, smallPuts(count))
+		r.output(tools, "ctl", "--endpoints="+member.ClientURL, "backup", "stop")
+		line = []string{tools, "backup", "restore", place, target}
+	} else {
+		member := r.start(1).Members[0]
+		r.fill(member, count, smallPuts(count))
+		file, err := os.Create(place + "/snapshot")
+		r.must(err)
+		saveSnapshot(r, r.clients(1, member)[0], file)
+		r.must(file.Close())
+		line = []string{harness.Programs(r).PeerUtility, "snapshot", "restore", file.Name(), target}
+	}
+	r.addSeconds(grouped(count)+" keys into a data folder", timed(func() { r.output(line...) }))
+}
