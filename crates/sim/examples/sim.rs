@@ -118,6 +118,7 @@ fn add(sum: &mut Counts, counts: &Counts) {
     sum.crashes += counts.crashes;
     sum.snapshots += counts.snapshots;
     sum.checkpoints += counts.checkpoints;
+    sum.compressions += counts.compressions;
     sum.leases_expired += counts.leases_expired;
     sum.handovers += counts.handovers;
     sum.late_writes += counts.late_writes;

@@ -139,6 +139,8 @@ pub struct Counts {
     pub snapshots: u64,
     /// Checkpoints.
     pub checkpoints: u64,
+    /// Segments that were replaced by a compressed file.
+    pub compressions: u64,
     /// Leases that ran out.
     pub leases_expired: u64,
     /// How often a lock went from one client to another.

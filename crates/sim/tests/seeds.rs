@@ -26,6 +26,7 @@ fn all_green(seeds: std::ops::Range<u64>) -> Counts {
         sum.crashes += report.counts.crashes;
         sum.snapshots += report.counts.snapshots;
         sum.checkpoints += report.counts.checkpoints;
+        sum.compressions += report.counts.compressions;
         sum.leases_expired += report.counts.leases_expired;
         sum.leader_changes += report.counts.leader_changes;
     }
@@ -37,6 +38,7 @@ fn lively(sum: Counts) {
     assert!(sum.answered > 60_000, "{sum:?}");
     assert!(sum.answered > 2 * (sum.unknown + sum.refused), "{sum:?}");
     assert!(sum.watch_events > 30_000, "{sum:?}");
+    assert!(sum.compressions > 100, "{sum:?}");
     let rarer = [sum.crashes, sum.snapshots, sum.checkpoints, sum.leases_expired, sum.leader_changes, sum.unknown];
     assert!(rarer.iter().all(|count| *count > 100), "{sum:?}");
 }

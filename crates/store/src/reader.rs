@@ -55,10 +55,14 @@ pub struct StoreStats {
     pub applied_term: u64,
     /// Number of keys at the newest revision.
     pub keys: u64,
-    /// Size of the store on disk, in bytes.
+    /// Size of the store before compression, in bytes.
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
+    /// What compression leaves of `disk_bytes`.
+    pub file_bytes: u64,
+    /// Number of sealed segments that compression has yet to look at.
+    pub pending_compressions: u64,
     /// Number of leases.
     pub leases: u64,
     /// Number of puts since the process started.
@@ -140,6 +144,8 @@ impl StoreReader {
             keys: state.index.live(),
             disk_bytes: counters.disk_bytes.load(Relaxed),
             live_bytes: counters.live_bytes.load(Relaxed),
+            file_bytes: counters.file_bytes.load(Relaxed),
+            pending_compressions: counters.pending_compressions.load(Relaxed),
             leases: state.leases.len() as u64,
             puts: counters.puts.load(Relaxed),
             put_bytes: counters.put_bytes.load(Relaxed),

@@ -173,6 +173,8 @@ impl Wiring<'_> {
     ) -> anyhow::Result<JoinHandle<()>> {
         let checkpoints = Checkpoints::start(self.apply.clone(), self.metrics.clone())
             .context("cannot start the thread for checkpoints")?;
+        let compressions =
+            threads::compress::start(self.apply.clone()).context("cannot start the thread for compression")?;
         let apply = ApplyThread {
             apply_loop: ApplyLoop::new(store, self.identity.member_id),
             tasks,
@@ -184,6 +186,7 @@ impl Wiring<'_> {
             snapshot_count: self.config.snapshot_count,
             slow_apply: self.config.limits.slow_apply,
             checkpoints,
+            compressions,
             entries_since_checkpoint: 0,
             is_checkpoint_wanted: false,
             compaction: None,

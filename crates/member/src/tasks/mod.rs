@@ -8,6 +8,7 @@ use quorate_node::apply::Task;
 use quorate_store::error::DiskError;
 use quorate_store::storage::export::Moment;
 use quorate_store::storage::persist::SnapshotSink;
+use quorate_store::storage::revlog::Compressed;
 use tokio::sync::oneshot;
 
 /// A task for the apply thread, which owns the store.
@@ -23,6 +24,8 @@ pub enum StoreWork {
     Defragment(oneshot::Sender<()>),
     /// The checkpoint thread has finished the current checkpoint.
     CheckpointWritten,
+    /// The compress thread has finished with a segment.
+    Compressed(Box<Compressed>),
     /// Write a final checkpoint and exit.
     Stop,
 }

@@ -4,8 +4,8 @@
 //! Callers get their replies only after the whole entry is applied, so a client that then reads from this member sees
 //! its own write.
 //!
-//! A checkpoint starts after `CHECKPOINT_BYTES` of changes, after `--snapshot-count` entries, or when compaction has
-//! left files that only older checkpoints need. The entry count is at least `CHECKPOINT_ENTRIES_MIN`, because etcd's
+//! A checkpoint starts after `CHECKPOINT_BYTES` of changes, after `--snapshot-count` entries, or when background work
+//! waits for one. The entry count is at least `CHECKPOINT_ENTRIES_MIN`, because etcd's
 //! tests set the flag to 1, and an fsync for every entry would be useless.
 //!
 //! A separate thread (`checkpoints`) writes the checkpoint. The apply thread waits for it only if another
@@ -16,7 +16,7 @@ use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
 use crate::peer::Transport;
 use crate::shutdown::{die, or_die};
-use crate::tasks::queue::{Receiver, TakeError};
+use crate::tasks::queue::{Receiver, Sender, TakeError};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, StoreWork};
 use crate::threads::checkpoints::Checkpoints;
@@ -29,6 +29,7 @@ use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::DiskError;
+use quorate_store::storage::revlog::{Compressed, Compression};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -70,6 +71,8 @@ pub(crate) struct ApplyThread {
     pub slow_apply: Duration,
     /// Handle to the thread that writes checkpoints.
     pub checkpoints: Checkpoints,
+    /// The queue of the thread that compresses segments.
+    pub compressions: Sender<Compression>,
     /// Entries applied since the last checkpoint.
     pub entries_since_checkpoint: u64,
     /// Whether the next checkpoint starts without waiting for more entries.
@@ -139,6 +142,7 @@ impl ApplyThread {
                         self.end_checkpoint(written);
                     }
                 }
+                Some(Step::Own(StoreWork::Compressed(compressed))) => self.end_compression(*compressed),
                 Some(Step::Own(StoreWork::Moment(answer))) => {
                     // The caller may have stopped waiting.
                     let _ = answer.send(self.apply_loop.store.moment());
@@ -233,12 +237,31 @@ impl ApplyThread {
             }
         }
 
-        // Obsolete files can be deleted only after a checkpoint that does not need them.
-        let retired_max = if upkeep == Upkeep::Nothing { 0 } else { RETIRED_BYTES };
-        if self.apply_loop.store.retired_bytes() > retired_max && !self.checkpoints.is_under_way() {
+        // Work that is still going on would soon need another checkpoint, so it gets one only to free much space.
+        let store = &self.apply_loop.store;
+        let is_due =
+            if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.retired_bytes() > RETIRED_BYTES };
+        if is_due && !self.checkpoints.is_under_way() && self.apply_loop.is_at_rest() {
             self.checkpoint();
         }
+        self.begin_compression();
         upkeep
+    }
+
+    /// Gives the compress thread its next segment, if it is free and a segment is ready.
+    fn begin_compression(&mut self) {
+        if self.apply_loop.is_at_rest()
+            && let Some(task) = self.apply_loop.store.begin_compression()
+        {
+            assert!(self.compressions.send_at_once(task).is_ok(), "the compress thread outlives the apply thread");
+        }
+    }
+
+    fn end_compression(&mut self, compressed: Compressed) {
+        if let Err(error) = self.apply_loop.store.end_compression(compressed) {
+            tracing::warn!(%error, "cannot compress a segment; it stays as it is until the next start");
+        }
+        self.begin_compression();
     }
 
     /// Logs the running compaction and records its metrics, if it has finished.

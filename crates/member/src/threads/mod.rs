@@ -1,9 +1,10 @@
 //! The threads that a member runs in addition to its client threads: `node` for consensus, `disk` for the write-ahead
-//! log, `apply` for the store, `checkpoint` for the store's files, and `history` for watchers that lag. Each thread is
-//! the only owner of its state. They communicate through bounded queues and the node's mailbox.
+//! log, `apply` for the store, `checkpoint` and `compress` for the store's files, and `history` for watchers that lag.
+//! Each thread is the only owner of its state. They communicate through bounded queues and the node's mailbox.
 
 pub(crate) mod apply;
 pub(crate) mod checkpoints;
+pub(crate) mod compress;
 pub(crate) mod disk;
 pub(crate) mod history;
 mod news;

@@ -68,6 +68,9 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
         "Total size of the underlying database logically in use in bytes.",
     )
     .show(shown_size(stats.live_bytes));
+    out.gauge("quorate_store_file_bytes", "Size of the store on disk after compression.").show(stats.file_bytes);
+    out.gauge("quorate_store_compression_pending_segments", "Segments that compression has yet to look at.")
+        .show(stats.pending_compressions);
     out.gauge("etcd_debugging_store_watchers", "Count of currently active watchers of the v2 API.").show(v2.watchers);
     out.gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams.").show(hub.streams());
     out.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.").show(hub.watchers());

@@ -24,7 +24,7 @@ use quorate_store::error::DiskError;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::Received;
-use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::storage::revlog::{Compressed, Compression, RevLogConfig};
 use quorate_store::store::checkpoint::CheckpointWriting;
 use quorate_store::store::{Bootstrap, BuiltSnapshot, Store, StoreConfig};
 use quorate_testing::{Loss, MemoryDisk};
@@ -52,6 +52,9 @@ pub(super) struct Process {
     /// What the store is busy with.
     apply_task: Option<Task<StoreWork>>,
     checkpoint_queued: bool,
+    /// The compression that has begun, and the one whose copy is written.
+    compression: Option<Compression>,
+    compressed: Option<Compressed>,
     /// Who waits for which command: command id to call.
     waiters: BTreeMap<u64, usize>,
     /// Who waits for leave to read: ticket to call and request.
@@ -219,6 +222,8 @@ impl World {
             apply_queue: VecDeque::new(),
             apply_task: None,
             checkpoint_queued: false,
+            compression: None,
+            compressed: None,
             checkpoint: None,
             waiters: BTreeMap::new(),
             reads: BTreeMap::new(),

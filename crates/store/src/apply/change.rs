@@ -55,7 +55,7 @@ impl<'a> Change<'a> {
 
     pub(crate) fn put(&mut self, key: &Bytes, value: &[u8], lease: i64) -> Result<(), DiskError> {
         let revision = self.next_revision();
-        let before = visible(self.state.index.get(key), revision.main).copied();
+        let before = visible(self.state.index.get(key), revision.main);
         let create_revision = before.map_or(revision.main, |version| version.create_revision);
         let version = before.map_or(0, |version| version.version) + 1;
 

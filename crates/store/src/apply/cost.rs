@@ -14,7 +14,7 @@ use crate::kv::range::KeyRange;
 use crate::meta::quota::{CHANGE_BYTES, put_bytes};
 use crate::mvcc::scan::Plan;
 use crate::mvcc::state::{Core, READ_WORK, State, TURN_WORK, key_work, read_work, visible};
-use crate::storage::key_index::Version;
+use crate::storage::key_index::{Version, Versions};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::CompareTarget;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -129,14 +129,14 @@ impl Source<'_> {
     /// Returns whether visiting a key with these versions counts as work. A key that was deleted at or before the
     /// compact revision stays in the index until background compaction removes it, which each member does at its own
     /// pace. The apply loop must not count such keys, or members would compute different costs.
-    fn counts(self, state: &State, versions: &[Version]) -> bool {
-        let survives = |newest: &Version| !newest.is_deletion() || newest.main > state.compact_revision;
+    fn counts(self, state: &State, versions: Versions<'_>) -> bool {
+        let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
     }
 }
 
 /// A callback that returns the price of visiting one key with its versions.
-type Price<'a> = dyn FnMut(&State, &[u8], &[Version]) -> KeyPrice + 'a;
+type Price<'a> = dyn FnMut(&State, &[u8], Versions<'_>) -> KeyPrice + 'a;
 
 /// The price of visiting one key.
 struct KeyPrice {
@@ -199,7 +199,7 @@ impl<'a> Meter<'a> {
     }
 
     fn put(&mut self, put: &'a PutRequest) -> Option<u64> {
-        let newest = |state: &State| visible(state.index.get(&put.key), state.revision).copied();
+        let newest = |state: &State| visible(state.index.get(&put.key), state.revision);
         let kept_bytes =
             || self.source.with(newest).map(|kept| u64::from(kept.location.length)).max((self.hidden)(&put.key));
         let stored = match put.ignore_value.then(kept_bytes).flatten() {
@@ -220,8 +220,8 @@ impl<'a> Meter<'a> {
         let keys = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let reads_values = compare.target == CompareTarget::Value as i32;
         self.walk(keys, false, &mut |_, key, versions| match versions.last() {
-            Some(newest) if reads_values => KeyPrice { work: key_work(key) + read_work(newest), is_last: false },
-            Some(newest) => KeyPrice { work: key_work(key), is_last: ends_comparison(compare, newest) },
+            Some(newest) if reads_values => KeyPrice { work: key_work(key) + read_work(&newest), is_last: false },
+            Some(newest) => KeyPrice { work: key_work(key), is_last: ends_comparison(compare, &newest) },
             None => KeyPrice { work: key_work(key), is_last: false },
         })
     }
@@ -249,7 +249,7 @@ impl<'a> Meter<'a> {
         self.walk(plan.keys.clone(), is_historic, &mut |state, key, versions| {
             let seen = visible(versions, if is_historic { range.revision } else { state.revision });
             visited += 1;
-            KeyPrice { work: price(key, seen.map_or(0, read_work)), is_last: visited >= keys_max }
+            KeyPrice { work: price(key, seen.as_ref().map_or(0, read_work)), is_last: visited >= keys_max }
         })?;
 
         // The range also visits the keys that this transaction has put before it.
@@ -270,7 +270,7 @@ impl<'a> Meter<'a> {
             let mut turn_work = 0;
             let mut resume = None;
             source.with(|state| {
-                let mut visit = |key: &[u8], versions: &[Version]| {
+                let mut visit = |key: &[u8], versions: Versions<'_>| {
                     if turn_work >= TURN_WORK {
                         resume = Some(Bytes::copy_from_slice(key));
                         return ControlFlow::Break(());

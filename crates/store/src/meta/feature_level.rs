@@ -13,7 +13,7 @@ impl FeatureLevel {
     /// Releases 0.1.0 and 0.2.0, which publish no level.
     pub const BASE: Self = Self(0);
     /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, members that rejoin,
-    /// limits, records with authors, and checkpoints of version 2.
+    /// limits, records with authors, checkpoints of version 2, compressed segments, and index files.
     pub const V0_3: Self = Self(3);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_3;

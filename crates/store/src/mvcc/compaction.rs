@@ -11,8 +11,8 @@ use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::hash::HashRun;
 use crate::mvcc::state::Core;
-use crate::storage::key_index::{Spent, Version};
-use crate::storage::revlog::{Location, RevLog};
+use crate::storage::key_index::Spent;
+use crate::storage::revlog::{Checksums, Location, RevLog};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::mem;
@@ -100,6 +100,12 @@ impl Compaction {
         self.is_thorough = true;
     }
 
+    /// Returns whether every version that was pruned from the index is also marked dead, and no record is being moved.
+    pub(crate) fn is_between_stages(&self, log: &RevLog) -> bool {
+        let has_unmarked = matches!(&self.stage, Some(Stage::Pruning(pruning)) if !pruning.dead.is_empty());
+        !has_unmarked && !log.is_rewriting()
+    }
+
     /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
     pub(crate) fn step(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
         if !log.is_rewriting()
@@ -161,7 +167,7 @@ fn begin(core: &Core, job: &Job) -> Stage {
         return Stage::Pruning(Pruning::default());
     }
     let state = core.state.read();
-    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, true)))
+    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, true, Checksums::Listed)))
 }
 
 /// Does one step of pruning: removes the unreachable versions of some keys from the index, and marks some of their
@@ -208,10 +214,7 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
     let more = log.rewrite_step(
         bytes_max,
         &mut |key, revision, location| {
-            let state = core.state.read();
-            let versions = state.index.get(key);
-            let place = versions.binary_search_by_key(&revision, Version::revision);
-            place.is_ok_and(|place| versions[place].location == location)
+            core.state.read().index.get(key).find(revision).is_some_and(|(_, version)| version.location == location)
         },
         &mut |key, revision, from, to| moved.push(MovedRecord { key: Bytes::copy_from_slice(key), revision, from, to }),
     )?;

@@ -15,12 +15,12 @@
 //! revision even if some of them have already removed its history.
 
 use crate::error::Error;
-use crate::kv::encode::key_of;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::state::{Core, State, visible};
-use crate::storage::revlog::{Record, Records};
+use crate::storage::checksum::joined;
+use crate::storage::revlog::{Checksums, Payload, Payloads};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -28,6 +28,8 @@ use std::ops::ControlFlow;
 const RECORDS_PER_TURN: usize = 1_024;
 /// The hash is computed in steps, each with a work budget in bytes. Visiting one key uses this many bytes of it.
 const KEY_COST_BYTES: usize = 64;
+/// Hashing one record uses this many bytes of the budget, in addition to those that were read for it.
+const RECORD_COST_BYTES: usize = 256;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
 /// The most attempts that HashKV makes when concurrent compactions interrupt it.
@@ -35,7 +37,7 @@ const RUNS_MAX: usize = 8;
 
 /// One computation of the hash, which proceeds in steps.
 pub(crate) struct HashRun {
-    scan: Records,
+    scan: Payloads,
     sum: u32,
     /// The revision hashed.
     revision: i64,
@@ -47,7 +49,7 @@ pub(crate) struct HashRun {
     reference: i64,
     /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
-    old: Vec<Record>,
+    old: Vec<Payload>,
     /// The revision of the empty record that a restore with `--bump-revision` wrote to raise the revision. It is `None`
     /// if there is no such record to hash, or once it has been hashed.
     bump_marker: Option<i64>,
@@ -71,9 +73,8 @@ impl Search {
         let (mut left, mut any) = (keys_max.max(1), false);
         let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
         state.index.walk(&range, &mut |key, versions| {
-            let before = &versions[..versions.partition_point(|version| version.main <= revision)];
-            any = before
-                .last()
+            any = versions
+                .at(revision)
                 .is_some_and(|version| !version.is_deletion() || (self.deletions && version.main == revision));
             left -= 1;
             if any || left > 0 {
@@ -89,7 +90,13 @@ impl Search {
 impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`. `deletions` says
     /// whether a compaction at `revision` keeps a deletion at exactly that revision.
-    pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, deletions: bool) -> Self {
+    pub(crate) fn new(
+        state: &State,
+        revision: i64,
+        compact_revision: i64,
+        deletions: bool,
+        checksums: Checksums,
+    ) -> Self {
         // Which records at or below `compact_revision` are hashed depends on whether a compaction at `revision` would
         // keep any record. A `Search` finds that out. Skip the search if the store was never compacted, so that there
         // are no such records. Also skip it if a record is sure to be kept: that of an existing key, or the empty
@@ -98,7 +105,7 @@ impl HashRun {
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
         Self {
-            scan: state.view.scan(0),
+            scan: state.view.payloads(checksums),
             sum: crc32c::crc32c(b"key"),
             revision,
             compact_revision,
@@ -129,7 +136,7 @@ impl HashRun {
                 return self.finish(core);
             }
 
-            budget = budget.saturating_sub(record.key_value.len() + 64);
+            budget = budget.saturating_sub(record.read_bytes + RECORD_COST_BYTES);
             if record.revision.main <= self.compact_revision {
                 self.old.push(record);
                 if self.old.len() == RECORDS_PER_TURN {
@@ -156,10 +163,10 @@ impl HashRun {
         }
     }
 
-    fn add(&mut self, record: &Record) {
+    fn add(&mut self, record: &Payload) {
         self.add_marker_before(record.revision.main);
         let (key, length) = record.revision.bucket_key(record.deletion);
-        self.sum = crc32c::crc32c_append(crc32c::crc32c_append(self.sum, &key[..length]), &record.key_value);
+        self.sum = joined(crc32c::crc32c_append(self.sum, &key[..length]), record.checksum, record.length);
     }
 
     /// Empties `old`, the buffered records at or below the compact revision. Hashes each of them that is its key's
@@ -174,7 +181,7 @@ impl HashRun {
             // etcd hashes no deletion at or below the compact revision, so neither does this loop. Its compaction has
             // removed the deletions below that revision, and its hash skips those exactly at it.
             let kept = !record.deletion
-                && visible(state.index.get(key_of(&record.key_value)), self.reference)
+                && visible(state.index.get(&record.key), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);
             if kept {
                 self.add(record);
@@ -212,7 +219,7 @@ fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
             return Err(Error::FutureRevision);
         }
         let revision = if asked == 0 { state.revision } else { asked };
-        let run = HashRun::new(&state, revision, state.compact_revision, false);
+        let run = HashRun::new(&state, revision, state.compact_revision, false, Checksums::Computed);
         (run, revision, state.compact_revision, state.revision)
     };
 

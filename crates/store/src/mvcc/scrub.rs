@@ -14,6 +14,8 @@ pub struct Scrub {
     core: Arc<Core>,
     scan: Records,
     installs: u64,
+    /// The ids of the segments whose directories have not been checked yet.
+    unchecked: Vec<u32>,
 }
 
 /// The result of one step.
@@ -28,17 +30,33 @@ pub enum Scrubbed {
 impl Scrub {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         let installs = core.installs.load(Acquire);
-        let scan = core.state.read().view.scan(0);
-        Self { core, scan, installs }
+        let view = core.state.read().view.clone();
+        let unchecked = view.ordered().iter().map(|segment| segment.id()).collect();
+        Self { core, scan: view.scan(0), installs, unchecked }
+    }
+
+    /// Checks the directories of up to `count` more files. A compressed file needs one of its two directories at the
+    /// next start, so a broken one is written again while it is still in memory.
+    fn check_directories(&mut self, count: usize) {
+        let view = self.core.state.read().view.clone();
+        for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
+            // If the write fails, the other directory still serves, and the next scrub tries again.
+            let _ = view.segment(id).map(|segment| segment.repair_directories());
+        }
     }
 
     /// Reads and verifies about `bytes_max` more bytes. An error means that a record is damaged or unreadable. It ends
     /// the scan and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
+        self.check_directories(1);
+
         let mut bytes = 0;
         while bytes < bytes_max {
             match self.scan.next() {
-                None => return Ok(Scrubbed::Ended(bytes)),
+                None => {
+                    self.check_directories(usize::MAX);
+                    return Ok(Scrubbed::Ended(bytes));
+                }
                 Some(Ok(record)) => bytes += (record.key_value.len() + record.author.len() + RECORD_OVERHEAD) as u64,
                 Some(Err(_)) if self.core.installs.load(Acquire) != self.installs => return Ok(Scrubbed::Ended(bytes)),
                 Some(Err(error)) => return Err(self.core.broken(&error)),

@@ -16,7 +16,7 @@ use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::storage::damage::Damage;
-use crate::storage::key_index::{KeyIndex, Version};
+use crate::storage::key_index::{KeyIndex, Version, Versions};
 use crate::storage::revlog::SegmentSet;
 use crate::v2;
 use bytes::Bytes;
@@ -159,6 +159,8 @@ pub(crate) struct Counters {
     pub(crate) leases_expired: AtomicU64,
     pub(crate) disk_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
+    pub(crate) file_bytes: AtomicU64,
+    pub(crate) pending_compressions: AtomicU64,
     /// Whether any member's store has reached the quota, that is, whether a [`crate::meta::quota::SHORTAGE`] alarm is
     /// active.
     pub(crate) is_short: AtomicBool,
@@ -220,12 +222,8 @@ pub(crate) fn auth_mark(auth: &AuthView) -> u64 {
 type VisitVisible<'a> = dyn FnMut(&[u8], Option<&Version>) -> ControlFlow<()> + 'a;
 
 /// Returns the version of a key that is visible at `revision`, or `None` if the key did not exist at that revision.
-pub(crate) fn visible(versions: &[Version], revision: i64) -> Option<&Version> {
-    let newest = match versions.last() {
-        Some(last) if last.main <= revision => last,
-        _ => versions[..versions.partition_point(|version| version.main <= revision)].last()?,
-    };
-    (!newest.is_deletion()).then_some(newest)
+pub(crate) fn visible(versions: Versions<'_>, revision: i64) -> Option<Version> {
+    versions.at(revision).filter(|version| !version.is_deletion())
 }
 
 impl State {
@@ -276,9 +274,9 @@ impl State {
     /// deleted keys. At an older revision, a key that did not exist is visited with `None`.
     pub(crate) fn walk(&self, range: &KeyRange, revision: i64, visit: &mut VisitVisible<'_>) {
         if revision >= self.revision {
-            self.index.walk_live(range, &mut |key, versions| visit(key, versions.last()));
+            self.index.walk_live(range, &mut |key, versions| visit(key, versions.last().as_ref()));
         } else {
-            self.index.walk(range, &mut |key, versions| visit(key, visible(versions, revision)));
+            self.index.walk(range, &mut |key, versions| visit(key, visible(versions, revision).as_ref()));
         }
     }
 

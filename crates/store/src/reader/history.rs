@@ -19,19 +19,21 @@ impl StoreReader {
     pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
         let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
         let state = self.core.state.read();
-        let kept = uncompacted(state.index.get(&request.key), state.compact_revision);
-        let end = kept.partition_point(|version| request.before <= 0 || version.main < request.before);
+        let all = state.index.get(&request.key);
+        // The index may still hold compacted versions, since compaction runs in the background.
+        let kept = all.forgotten(state.compact_revision)
+            ..all.partition_point(|version| request.before <= 0 || version.main < request.before);
 
         // A transaction can write a key twice. The next request begins before a revision, so a page must not end within one.
         let (mut wanted, mut bytes) = (Vec::<Version>::new(), 0);
-        for version in kept[..end].iter().rev() {
+        for version in all.range(kept.clone()).rev() {
             if (wanted.len() >= limit || bytes >= BYTES_MAX)
                 && wanted.last().is_some_and(|last| last.main != version.main)
             {
                 break;
             }
             bytes += version.location.length as usize;
-            wanted.push(*version);
+            wanted.push(version);
         }
 
         let header = Some(ResponseHeader { revision: state.revision, ..ResponseHeader::default() });
@@ -40,15 +42,8 @@ impl StoreReader {
 
         let read = |version: &Version| describe(view.read(version.location).map_err(|error| self.core.broken(&error))?);
         let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(HistoryResponse { header, versions, more: wanted.len() < end, compact_revision })
+        Ok(HistoryResponse { header, versions, more: wanted.len() < kept.len(), compact_revision })
     }
-}
-
-/// Returns the versions that a compaction keeps. The index may still hold older ones, since compaction runs in the background.
-fn uncompacted(versions: &[Version], compact_revision: i64) -> &[Version] {
-    let later = versions.partition_point(|version| version.main <= compact_revision);
-    let keeps_last = versions[..later].last().is_some_and(|last| !last.is_deletion() || last.main == compact_revision);
-    &versions[later - usize::from(keeps_last)..]
 }
 
 fn describe(record: Record) -> Result<KeyVersion, Error> {

@@ -39,7 +39,7 @@ impl StoreReader {
 
     fn is_upkeep_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
         let wanted = put_bytes(request);
-        let newest = self.core.state.read().index.get(&request.key).last().copied();
+        let newest = self.core.state.read().index.get(&request.key).last();
         match newest.filter(|newest| newest.version > 0 && may_read(&request.key)) {
             Some(newest) => {
                 wanted <= crate::meta::quota::CHANGE_BYTES + u64::from(newest.location.length) + GROWTH_BYTES_MAX

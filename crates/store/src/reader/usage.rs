@@ -5,7 +5,7 @@
 use super::StoreReader;
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::{TURN_WORK, key_work};
-use crate::storage::key_index::Version;
+use crate::storage::key_index::Versions;
 use bytes::Bytes;
 use quorate_proto::quoratepb::{PrefixUsage, UsageResponse};
 use std::cmp::Reverse;
@@ -57,15 +57,15 @@ fn folder_of(key: &[u8], prefix_bytes: usize) -> Option<&[u8]> {
     Some(&key[..prefix_bytes + 2 + rest.iter().position(|&byte| byte == b'/')?])
 }
 
-fn usage_of(key: &[u8], versions: &[Version]) -> PrefixUsage {
+fn usage_of(key: &[u8], versions: Versions<'_>) -> PrefixUsage {
     let current = versions.last().filter(|version| !version.is_deletion());
-    let old = &versions[..versions.len() - usize::from(current.is_some())];
+    let old = 0..versions.len() - usize::from(current.is_some());
     PrefixUsage {
         prefix: Bytes::new(),
         keys: u64::from(current.is_some()),
         bytes: current.map_or(0, |version| version.stored_bytes(key)),
         old_versions: old.len() as u64,
-        old_bytes: old.iter().map(|version| u64::from(version.location.length)).sum(),
+        old_bytes: versions.range(old).map(|version| u64::from(version.location.length)).sum(),
     }
 }
 

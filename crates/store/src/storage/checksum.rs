@@ -19,12 +19,13 @@ static POWERS: LazyLock<[Map; usize::BITS as usize]> = LazyLock::new(|| {
 });
 
 fn mapped(map: &Map, checksum: u32) -> u32 {
-    map.iter().enumerate().fold(0, |sum, (bit, &column)| if checksum >> bit & 1 == 1 { sum ^ column } else { sum })
+    map.iter().enumerate().fold(0, |sum, (bit, &column)| sum ^ (column * (checksum >> bit & 1)))
 }
 
 /// The checksum of two pieces, one behind the other, of which the second has `second_bytes`.
 pub fn joined(first: u32, second: u32, second_bytes: usize) -> u32 {
-    let used = POWERS.iter().enumerate().filter(|(power, _)| second_bytes >> power & 1 == 1);
+    let powers = &POWERS[..(usize::BITS - second_bytes.leading_zeros()) as usize];
+    let used = powers.iter().enumerate().filter(|(power, _)| second_bytes >> power & 1 == 1);
     used.fold(first, |checksum, (_, map)| mapped(map, checksum)) ^ second
 }
 

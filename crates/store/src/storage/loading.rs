@@ -1,14 +1,15 @@
-//! What a state is made of that stands in its segments, read one segment after the other.
+//! Builds the key index and the keys of the leases from the segments of a checkpoint.
 //!
-//! Owns the way from records to the key index and the leases' keys. Does not own the rest of a checkpoint, nor when it is read: a member
-//! that starts reads all of it at once, one that takes a snapshot while more of it arrives. Invariant: what comes out is the same.
+//! A member that starts takes what it can from the index file, and reads the remaining segments. A member that receives
+//! a snapshot reads each segment as it arrives. The result is the same either way.
 
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::meta::lease::Leases;
 use crate::storage::disk::Disk;
+use crate::storage::index_file::{self, Saved};
 use crate::storage::key_index::{KeyIndex, Version};
-use crate::storage::revlog::{Opening, RevLog, RevLogConfig};
+use crate::storage::revlog::{Fingerprint, Opening, RevLog, RevLogConfig};
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ pub(crate) struct Loading {
     leases: Leases,
     /// How many keys there are whose newest version names a lease that does not exist.
     unclaimed: u64,
+    /// The segments that came from the index file.
+    covered: Vec<Fingerprint>,
 }
 
 /// All of them.
@@ -27,6 +30,8 @@ pub(crate) struct Loaded {
     pub(crate) log: RevLog,
     pub(crate) index: KeyIndex,
     pub(crate) leases: Leases,
+    /// The segments that came from the index file.
+    pub(crate) covered: Vec<Fingerprint>,
 }
 
 impl Loading {
@@ -37,12 +42,33 @@ impl Loading {
             index: KeyIndex::new(),
             leases: Leases::load(&checkpoint.leases, checkpoint.lease_count),
             unclaimed: 0,
+            covered: Vec::new(),
         }
+    }
+
+    /// Loads all segments of a checkpoint, with the help of the index file if it is valid.
+    pub(crate) fn all(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
+        index_file::remove_unfinished(&**disk, folder);
+        let mut loading = Self::from_index_file(disk, folder, checkpoint)
+            .unwrap_or_else(|| Self::begin(disk.clone(), folder, checkpoint));
+
+        checkpoint.segments[loading.covered.len()..].iter().try_for_each(|reference| loading.read(reference))?;
+        Ok(loading)
+    }
+
+    fn from_index_file(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Option<Self> {
+        let Self { mut log, mut leases, mut unclaimed, .. } = Self::begin(disk.clone(), folder, checkpoint);
+        let Saved { index, covered } =
+            index_file::read(&**disk, folder, &checkpoint.segments, &mut log, &mut |key, lease| {
+                leases.move_attached(key, 0, lease);
+                unclaimed += u64::from(leases.is_missing(lease));
+            })?;
+        Some(Self { log, index, leases, unclaimed, covered })
     }
 
     /// Reads the next segment. After an error the rest is of no use.
     pub(crate) fn read(&mut self, reference: &SegmentRef) -> Result<(), DiskError> {
-        let Self { log, index, leases, unclaimed } = self;
+        let Self { log, index, leases, unclaimed, .. } = self;
         log.read(reference, &mut |entry| {
             let before = index.append(entry.key, Version::from(&entry)).map_or(0, |version| version.lease);
             if before != entry.lease {
@@ -58,7 +84,12 @@ impl Loading {
         if self.unclaimed > 0 {
             self.find_unclaimed();
         }
-        Ok(Loaded { log: RevLog::opened(self.log, config)?, index: self.index, leases: self.leases })
+        Ok(Loaded {
+            log: RevLog::opened(self.log, config)?,
+            index: self.index,
+            leases: self.leases,
+            covered: self.covered,
+        })
     }
 
     /// Looks through all keys for those of leases that do not exist. Hardly any store has one.

@@ -6,6 +6,7 @@ pub mod checksum;
 pub(crate) mod damage;
 pub mod disk;
 pub mod export;
+pub(crate) mod index_file;
 pub mod key_index;
 pub(crate) mod loading;
 pub mod persist;

@@ -8,6 +8,7 @@
 
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
+use crate::storage::index_file::IndexWriter;
 use crate::storage::persist::replace_checkpoint;
 use crate::storage::revlog::Syncing;
 use crate::store::Store;
@@ -21,6 +22,8 @@ pub struct CheckpointWriting {
     segments: Syncing,
     /// The checkpoint without its list of segments, which `write` fills in.
     checkpoint: Checkpoint,
+    /// A finished index file that waits for this checkpoint.
+    index: Option<IndexWriter>,
 }
 
 impl CheckpointWriting {
@@ -28,6 +31,9 @@ impl CheckpointWriting {
     pub fn write(self) -> Result<u64, DiskError> {
         let checkpoint = Checkpoint { segments: self.segments.finish()?, ..self.checkpoint };
         replace_checkpoint(&*self.disk, &self.folder, &checkpoint)?;
+        if let Some(index) = self.index {
+            index.publish();
+        }
         Ok(checkpoint.applied_index)
     }
 }
@@ -54,7 +60,8 @@ impl Store {
         let checkpoint = self.checkpoint_of(Vec::new());
         self.is_checkpoint_under_way = true;
         self.bytes_since_checkpoint = 0;
-        Ok(CheckpointWriting { disk: self.disk.clone(), folder: self.home.folder(), segments, checkpoint })
+        let index = self.saving.written.take();
+        Ok(CheckpointWriting { disk: self.disk.clone(), folder: self.home.folder(), segments, checkpoint, index })
     }
 
     /// Ends a checkpoint, given the result of writing it. The next steps of [`Store::maintain`] delete the obsolete

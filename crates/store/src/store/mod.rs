@@ -5,6 +5,7 @@
 //! everything that was written after the checkpoint, and the later entries are applied again from the Raft log.
 
 pub mod checkpoint;
+mod index_saving;
 pub mod record_repair;
 pub mod salvage;
 pub mod seed;
@@ -32,10 +33,11 @@ use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
 pub use crate::storage::persist::BuiltSnapshot;
 use crate::storage::persist::{Received, SnapshotSink, StoreFolder};
-use crate::storage::revlog::{RevLog, RevLogConfig};
+use crate::storage::revlog::{Compressed, Compression, RevLog, RevLogConfig};
 use crate::v2;
 use crate::watch::{EventRecord, WatchHub};
 use bytes::Bytes;
+use index_saving::IndexSaving;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
@@ -114,6 +116,7 @@ pub struct Store {
     pub(crate) bytes_since_checkpoint: u64,
     pub(crate) is_checkpoint_under_way: bool,
     compaction: Compaction,
+    saving: IndexSaving,
     unfinished: Option<Unfinished>,
 }
 
@@ -168,15 +171,15 @@ impl Store {
             ..Checkpoint::default()
         });
 
-        let (log, state, broken) = match load(&disk, &home, config, &checkpoint, None) {
-            Ok((log, state)) => (log, state, None),
+        let (log, state, saving, broken) = match load(&disk, &home, config, &checkpoint, None) {
+            Ok((log, state, saving)) => (log, state, saving, None),
             Err(error @ DiskError::Corrupt { .. })
                 if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
             {
                 let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
                 let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
                 let state = state_of(&checkpoint, &log, KeyIndex::new(), leases);
-                (log, state, Some(error))
+                (log, state, IndexSaving::default(), Some(error))
             }
             Err(error) => return Err(error),
         };
@@ -216,6 +219,7 @@ impl Store {
             bytes_since_checkpoint: 0,
             is_checkpoint_under_way: false,
             compaction: Compaction::resume(compact_revision),
+            saving,
             unfinished: None,
         };
 
@@ -446,6 +450,9 @@ impl Store {
         let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
 
         counters.disk_bytes.store(self.log.disk_bytes() + beside_log, Relaxed);
+        counters.file_bytes.store(self.log.disk_bytes() - self.log.saved_bytes() + beside_log, Relaxed);
+        let pending = if self.may_compress() { self.log.pending_compressions() } else { 0 };
+        counters.pending_compressions.store(pending as u64, Relaxed);
         counters.is_short.store(is_short, Relaxed);
         counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
     }
@@ -483,7 +490,7 @@ impl Store {
 
         self.home.promote(&received)?;
         let Received { checkpoint, loading, .. } = received;
-        let (log, state) = load(&self.disk, &self.home, self.config, &checkpoint, loading)?;
+        let (log, state, saving) = load(&self.disk, &self.home, self.config, &checkpoint, loading)?;
         let revision = state.revision;
         let applied_index = state.applied_index;
 
@@ -492,6 +499,7 @@ impl Store {
         self.core.pruned_revision.store(state.compact_revision, Release);
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
+        self.saving = saving;
         {
             // The pending repairs refer to the old store's files, so they are dropped together with the old state.
             let mut damage = self.core.damage.lock();
@@ -527,12 +535,42 @@ impl Store {
         self.core.quarantined.store(true, Release);
     }
 
-    /// Does one bounded step of background work: deletes an obsolete file, or advances compaction. Returns whether
-    /// there is more to do.
+    /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
+    /// key index. Returns whether there is more to do.
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
-        let more = self.delete_file()? || self.compaction.step(&self.core, &mut self.log, bytes_max)?;
+        // Compaction waits while the index is saved, because it would change what the file covers.
+        let more = self.delete_file()?
+            || self.continue_saving(bytes_max)
+            || self.compaction.step(&self.core, &mut self.log, bytes_max)?
+            || self.begin_saving_if_due();
         self.count_sizes();
         Ok(more)
+    }
+
+    /// Returns the task to compress the next sealed segment, if one is ready and no other task is running. Any thread may
+    /// run the task, and its result goes to [`Self::end_compression`].
+    pub fn begin_compression(&mut self) -> Option<Compression> {
+        let task = if self.may_compress() { self.log.begin_compression() } else { None };
+        self.count_sizes();
+        task
+    }
+
+    /// Puts a compressed file into use. An error is only to be logged: the store goes on with the plain file.
+    pub fn end_compression(&mut self, compressed: Compressed) -> Result<(), DiskError> {
+        let outcome = self.log.end_compression(compressed);
+        self.count_sizes();
+        outcome
+    }
+
+    fn may_compress(&self) -> bool {
+        FeatureLevel(self.core.feature_level.load(Relaxed)) >= FeatureLevel::V0_3
+    }
+
+    /// Returns whether background work waits for a checkpoint: obsolete files, a new index file, or segments to compress.
+    pub fn awaits_checkpoint(&self) -> bool {
+        self.log.retired_bytes() > 0
+            || self.saving.written.is_some()
+            || (self.may_compress() && self.log.has_unsynced_segments())
     }
 
     /// Returns the bytes of memory that compacted versions still occupy. Only [`Self::give_back`] frees this memory.
@@ -563,7 +601,11 @@ impl Store {
     /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
     /// is skipped if an entry is only partly applied.
     pub fn close(mut self) -> Result<(), DiskError> {
-        if self.unfinished.is_some() { Ok(()) } else { self.checkpoint().map(|_| ()) }
+        if self.unfinished.is_some() {
+            return Ok(());
+        }
+        self.save_index();
+        self.checkpoint().map(drop)
     }
 }
 
@@ -579,19 +621,15 @@ fn load(
     config: StoreConfig,
     checkpoint: &Checkpoint,
     ahead: Option<Loading>,
-) -> Result<(RevLog, State), DiskError> {
+) -> Result<(RevLog, State, IndexSaving), DiskError> {
     let loading = match ahead {
         Some(loading) => loading,
-        None => {
-            let mut loading = Loading::begin(disk.clone(), &home.folder(), checkpoint);
-            checkpoint.segments.iter().try_for_each(|reference| loading.read(reference))?;
-            loading
-        }
+        None => Loading::all(disk, &home.folder(), checkpoint)?,
     };
 
-    let Loaded { log, index, leases } = loading.finish(config.revlog)?;
+    let Loaded { log, index, leases, covered } = loading.finish(config.revlog)?;
     let state = state_of(checkpoint, &log, index, leases);
-    Ok((log, state))
+    Ok((log, state, IndexSaving::new(covered)))
 }
 
 /// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.

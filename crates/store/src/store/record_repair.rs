@@ -78,7 +78,7 @@ impl StoreReader {
                     }
                     looked += 1;
                     let concerned = versions.iter().filter(|version| suspects.contains(&version.location.segment));
-                    candidates.extend(concerned.map(|version| (Bytes::copy_from_slice(key), *version)));
+                    candidates.extend(concerned.map(|version| (Bytes::copy_from_slice(key), version)));
                     ControlFlow::Continue(())
                 });
                 state.view.clone()
@@ -174,7 +174,12 @@ impl StoreReader {
             let Some(place) = position_of(&record) else { continue };
             let Some(wanted) = damage.wanted.get_mut(&place) else { continue };
             let location = wanted.version.location;
-            if !state.index.get(&wanted.key).contains(&wanted.version) {
+            if state
+                .index
+                .get(&wanted.key)
+                .find(wanted.version.revision())
+                .is_none_or(|(_, found)| found != wanted.version)
+            {
                 // A compaction has removed the record in the meantime.
                 damage.wanted.remove(&place);
                 continue;

@@ -49,7 +49,7 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
             }
             let versions = state.index.get(key);
             let first = versions.partition_point(|version| version.main < from);
-            (state.view.clone(), versions_for_piece(&versions[first..], to, bytes_max))
+            (state.view.clone(), versions_for_piece(versions.range(first..versions.len()), to, bytes_max))
         };
 
         let mut events = Vec::with_capacity(versions.len());
@@ -64,16 +64,16 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
 
 /// Returns the leading `versions` up to revision `to` that fit into a piece, and the revision at which the next piece
 /// starts. Only these versions are copied, however many the key has.
-fn versions_for_piece(versions: &[Version], to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
+fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
-    for version in versions.iter().take_while(|version| version.main <= to) {
+    for version in versions.take_while(|version| version.main <= to) {
         step();
         let is_full = taken.len() >= RECORDS_MAX || bytes >= bytes_max;
         if is_full && taken.last().is_some_and(|last: &Version| last.main != version.main) {
             return (taken, version.main);
         }
         bytes += version.location.length as usize;
-        taken.push(*version);
+        taken.push(version);
     }
     (taken, to + 1)
 }

@@ -315,11 +315,31 @@ impl World {
         let store = &mut self.process(member).apply_loop.store;
         let more = store.maintain(MAINTAIN_BYTES)?;
         store.give_back(MAINTAIN_BYTES);
+        let more = self.compress(member) || more;
         self.trace.note(self.now_us, "maintain", &[member as u64 + 1, u64::from(more)]);
         if more {
             self.process(member).apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
         }
         Ok(())
+    }
+
+    /// Does the next of the three parts of a compression, so that other work and crashes come between them. Returns
+    /// whether there was one.
+    fn compress(&mut self, member: usize) -> bool {
+        let process = self.process(member);
+        let store = &mut process.apply_loop.store;
+        if let Some(compressed) = process.compressed.take() {
+            // The server only logs a failure.
+            let before = store.reader().stats().file_bytes;
+            let _ = store.end_compression(compressed);
+            self.counts.compressions += u64::from(store.reader().stats().file_bytes < before);
+        } else if let Some(compression) = process.compression.take() {
+            process.compressed = Some(compression.run());
+        } else {
+            process.compression = store.begin_compression();
+            return process.compression.is_some();
+        }
+        true
     }
 
     /// Compaction left something to do.

@@ -1,128 +1,158 @@
 //! The versions of one key, and the rule that decides which of them a compaction drops.
 //!
-//! Most keys have a single version, which is stored inline without an allocation. A history in the tree is never empty,
-//! and its versions are in strictly increasing (main, sub) order.
+//! A leaf has the newest version of each key in one table. Most keys have no other version, and only the rest get a
+//! [`History`] with the older ones. The versions of a key are in strictly increasing (main, sub) order.
 
-use super::keys::make_room;
+use super::table::VersionTable;
 use super::version::Version;
-use std::{mem, slice};
+use crate::kv::revision::Revision;
+use std::mem;
+use std::ops::Range;
 
 /// A compaction always copies a history of up to this many versions, so that short histories waste no space.
 const FEW: usize = 64;
 
-/// A key's versions, oldest first.
-pub(super) enum History {
-    One(Version),
-    /// The first `forgotten` elements of `versions` are compacted but not yet removed. They are always fewer than half.
+/// The versions of a key before its newest one, oldest first. A history in a leaf is never empty.
+#[derive(Default)]
+pub(super) struct History {
+    /// The position of the key in its leaf.
+    pub(super) position: u8,
+    table: VersionTable,
+    /// The first `forgotten` rows of `table` are compacted but not yet removed. They are always fewer than half.
     /// Removing them lazily keeps compaction cheap for a key with millions of versions.
-    Many {
-        versions: Vec<Version>,
-        forgotten: usize,
-    },
-}
-
-/// The part of a history that remains after a compaction.
-pub(super) enum Remains {
-    /// The existing history stays in use.
-    Everything,
-    /// This shorter copy replaces the history.
-    Something(History),
-    /// No version remains, so the key leaves the index.
-    Nothing,
+    forgotten: u32,
 }
 
 impl History {
-    pub(super) fn versions(&self) -> &[Version] {
-        match self {
-            Self::One(version) => slice::from_ref(version),
-            Self::Many { versions, forgotten } => &versions[*forgotten..],
-        }
+    pub(super) fn new(position: usize, table: VersionTable) -> Self {
+        Self { position: position as u8, table, forgotten: 0 }
     }
 
-    pub(super) fn versions_mut(&mut self) -> &mut [Version] {
-        match self {
-            Self::One(version) => slice::from_mut(version),
-            Self::Many { versions, forgotten } => &mut versions[*forgotten..],
-        }
+    pub(super) fn len(&self) -> usize {
+        self.table.len() - self.forgotten as usize
     }
 
-    pub(super) fn newest(&self) -> &Version {
-        match self {
-            Self::One(version) => version,
-            Self::Many { versions, .. } => versions.last().expect("a history is never empty"),
-        }
+    /// Returns the row of the table that holds the version with this number.
+    fn row(&self, number: usize) -> usize {
+        self.forgotten as usize + number
     }
 
-    pub(super) fn is_live(&self) -> bool {
-        !self.newest().is_deletion()
+    pub(super) fn set(&mut self, number: usize, version: Version) {
+        self.table.set(self.row(number), version);
     }
 
-    /// Appends a version. Panics unless it is newer than all others, since the log is in revision order.
     pub(super) fn push(&mut self, version: Version) {
-        let newest = *self.newest();
-        assert!(
-            (version.main, version.sub) > (newest.main, newest.sub),
-            "versions of a key come in revision order: {}.{} after {}.{}",
-            { version.main },
-            version.sub,
-            { newest.main },
-            newest.sub,
-        );
+        // Reuse the space of forgotten versions instead of growing, if there is enough of it.
+        if self.table.is_full() && self.forgotten as usize > self.table.len() / 8 {
+            self.table.remove_first(mem::take(&mut self.forgotten) as usize);
+        }
+        self.table.push(version);
+    }
 
-        match self {
-            Self::One(only) => *self = Self::Many { versions: vec![*only, version], forgotten: 0 },
-            Self::Many { versions, forgotten } => {
-                // Reuse the space of forgotten versions instead of growing, if there is enough of it.
-                if versions.len() == versions.capacity() && *forgotten > versions.len() / 8 {
-                    versions.drain(..mem::take(forgotten));
-                }
-                make_room(versions, 1);
-                versions.push(version);
+    /// Appends versions that are newer than all others.
+    pub(super) fn append(&mut self, table: &VersionTable) {
+        self.table.append(table);
+    }
+
+    /// Returns what remains without the `forgotten` oldest versions, or `None` if nothing does. Usually the remaining
+    /// versions are copied, so that the caller can free `self` later. If most of a long history remains, it is moved
+    /// out of `self`, and the old versions are only marked as forgotten.
+    pub(super) fn without(&mut self, forgotten: usize) -> Option<Self> {
+        let (first, end) = (self.row(forgotten), self.table.len());
+        if forgotten == 0 || (end > FEW && first < end / 2) {
+            return Some(Self { forgotten: first as u32, ..mem::take(self) });
+        }
+        (first < end).then(|| Self::new(self.position.into(), self.table.copy(first..end)))
+    }
+
+    /// Appends the versions with these numbers to `out`, as a table.
+    pub(super) fn export(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
+        self.table.export(self.row(numbers.start)..self.row(numbers.end), out);
+    }
+
+    /// Returns the heap memory of the history, in bytes.
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.table.heap_bytes()
+    }
+}
+
+/// All versions of one key, numbered from 0 for the oldest. It is empty for a key that the index does not have.
+#[derive(Clone, Copy, Default)]
+pub struct Versions<'a> {
+    pub(super) older: Option<&'a History>,
+    pub(super) newest: Option<Version>,
+}
+
+impl Versions<'_> {
+    /// Returns the number of versions, including deletions.
+    pub fn len(self) -> usize {
+        self.older.map_or(0, History::len) + usize::from(self.newest.is_some())
+    }
+
+    /// Returns whether there is no version.
+    pub fn is_empty(self) -> bool {
+        self.newest.is_none()
+    }
+
+    /// Returns the newest version, which may be a deletion.
+    pub fn last(self) -> Option<Version> {
+        self.newest
+    }
+
+    /// Returns the version with a number below [`Self::len`].
+    pub(crate) fn get(self, number: usize) -> Version {
+        match self.older {
+            Some(older) if number < older.len() => older.table.get(older.row(number)),
+            _ => self.newest.expect("the number is that of a version"),
+        }
+    }
+
+    /// Returns the versions with these numbers.
+    pub(crate) fn range(self, numbers: Range<usize>) -> impl DoubleEndedIterator<Item = Version> {
+        numbers.map(move |number| self.get(number))
+    }
+
+    /// Returns all versions, oldest first.
+    pub fn iter(self) -> impl DoubleEndedIterator<Item = Version> {
+        self.range(0..self.len())
+    }
+
+    /// Returns the number of versions for which `is_early` is true. They must be the oldest ones.
+    pub(crate) fn partition_point(self, is_early: impl Fn(&Version) -> bool) -> usize {
+        // Most reads want the newest version, which is at hand.
+        if self.newest.is_none_or(|newest| is_early(&newest)) {
+            return self.len();
+        }
+
+        let (mut low, mut high) = (0, self.len() - 1);
+        while low < high {
+            let middle = low.midpoint(high);
+            if is_early(&self.get(middle)) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
+        low
+    }
+
+    /// Returns the newest version at or below a main revision. It may be a deletion.
+    pub(crate) fn at(self, revision: i64) -> Option<Version> {
+        self.partition_point(|version| version.main <= revision).checked_sub(1).map(|number| self.get(number))
+    }
+
+    /// Returns the number of the version that was written at exactly this revision, and that version.
+    pub(crate) fn find(self, revision: Revision) -> Option<(usize, Version)> {
+        let number = self.partition_point(|version| version.revision() <= revision).checked_sub(1)?;
+        Some((number, self.get(number))).filter(|(_, version)| version.revision() == revision)
     }
 
     /// Returns how many of the oldest versions a compaction drops. It keeps the newest version at or below
     /// `compact_revision` and drops all older ones. It drops that version, too, if it is a deletion below
     /// `compact_revision`.
-    pub(super) fn forgotten(&self, compact_revision: i64) -> usize {
-        let versions = self.versions();
-        let reached = versions.partition_point(|version| version.main <= compact_revision);
-        let Some(newest) = versions[..reached].last() else { return 0 };
+    pub(crate) fn forgotten(self, compact_revision: i64) -> usize {
+        let reached = self.partition_point(|version| version.main <= compact_revision);
+        let Some(newest) = reached.checked_sub(1).map(|number| self.get(number)) else { return 0 };
         if newest.is_deletion() && newest.main < compact_revision { reached } else { reached - 1 }
-    }
-
-    /// Returns what remains without the `forgotten` oldest versions. Usually the remaining versions are copied and
-    /// `self` is unchanged. If the history is long and more than half of it remains, the old versions are only marked
-    /// as forgotten in `self`, and the result is `Remains::Everything`.
-    pub(super) fn without(&mut self, forgotten: usize) -> Remains {
-        if let Self::Many { versions, forgotten: before } = self
-            && versions.len() > FEW
-            && *before + forgotten < versions.len() / 2
-        {
-            *before += forgotten;
-            return Remains::Everything;
-        }
-
-        match &self.versions()[forgotten..] {
-            _ if forgotten == 0 => Remains::Everything,
-            [] => Remains::Nothing,
-            [only] => Remains::Something(Self::One(*only)),
-            rest => Remains::Something(Self::Many { versions: rest.to_vec(), forgotten: 0 }),
-        }
-    }
-
-    /// Moves the history out, and leaves only its newest version in `self`.
-    pub(super) fn take(&mut self) -> Self {
-        let newest = *self.newest();
-        mem::replace(self, Self::One(newest))
-    }
-
-    /// Returns the heap memory of the history, in bytes.
-    pub(super) fn heap_bytes(&self) -> usize {
-        match self {
-            Self::One(_) => 0,
-            Self::Many { versions, .. } => versions.capacity() * size_of::<Version>(),
-        }
     }
 }

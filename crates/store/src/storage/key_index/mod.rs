@@ -6,15 +6,20 @@
 //! key's versions are in strictly increasing revision order, and the count stored for a subtree equals the number of
 //! live keys in it.
 
+mod export;
 mod history;
 mod keys;
+mod leaf;
 mod spent;
+mod table;
 mod tree;
 mod version;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use export::{Export, Import};
+pub use history::Versions;
 pub use spent::Spent;
 pub use tree::KeyIndex;
 pub use version::Version;

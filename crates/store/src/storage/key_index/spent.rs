@@ -1,7 +1,7 @@
 //! Deferred freeing of index memory. A compaction puts the leaves that it replaces into a queue, and the owner of the
 //! queue decides how fast they are freed.
 
-use super::tree::Leaf;
+use super::leaf::Leaf;
 use std::collections::VecDeque;
 
 /// Memory that the index has stopped using. It is freed only on request, because freeing gigabytes at once keeps the

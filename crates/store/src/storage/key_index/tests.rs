@@ -1,6 +1,7 @@
 //! Compares the index with a plain ordered map, and tests each rule of compaction.
 
-use super::{KeyIndex, Spent, Version};
+use super::history::History;
+use super::{Export, Import, KeyIndex, Spent, Version};
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::storage::revlog::Location;
 use bytes::Bytes;
@@ -30,7 +31,7 @@ fn range(start: &[u8], end: RangeEnd) -> KeyRange {
 fn collect(index: &KeyIndex, range: &KeyRange, limit: usize) -> Vec<(Vec<u8>, Vec<Version>)> {
     let mut found = Vec::new();
     index.walk(range, &mut |key, versions| {
-        found.push((key.to_vec(), versions.to_vec()));
+        found.push((key.to_vec(), versions.iter().collect()));
         if found.len() == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     found
@@ -108,7 +109,7 @@ fn run_against_model(seed: u64, operations: usize) {
                 assert_eq!(index.count_live(&range), live.len() as u64, "seed {seed} step {step} {range:?}");
                 let mut found = Vec::new();
                 index.walk_live(&range, &mut |key, versions| {
-                    found.push((key.to_vec(), versions.to_vec()));
+                    found.push((key.to_vec(), versions.iter().collect()));
                     ControlFlow::Continue(())
                 });
                 assert_eq!(found, live, "seed {seed} step {step} {range:?}");
@@ -119,7 +120,7 @@ fn run_against_model(seed: u64, operations: usize) {
             95..99 => {
                 let key = hostile.key(random_key(random)).to_vec();
                 let versions = model.get(&key).cloned().unwrap_or_default();
-                assert_eq!(index.get(&key), versions, "seed {seed} step {step}");
+                assert_eq!(index.get(&key).iter().collect::<Vec<_>>(), versions, "seed {seed} step {step}");
                 let to = location(random.below(1 << 30) as u32);
                 match versions.last() {
                     None => assert!(!index.relocate(&key, main, sub, Location::default(), to)),
@@ -163,6 +164,10 @@ fn run_against_model(seed: u64, operations: usize) {
                     }
                 }
                 assert_equal(&index, &model, seed);
+                if random.one_in(4) {
+                    index = exported_and_imported(&mut index, i64::MAX, |_| {});
+                    assert_equal(&index, &model, seed);
+                }
             }
         }
     }
@@ -209,10 +214,10 @@ fn index_shrinks_to_nothing_when_every_key_is_deleted_and_compacted() {
             }
         }
         assert_eq!((index.keys(), index.versions(), dead), (0, 0, 40_000), "seed {seed}");
-        assert!(spent.bytes() > 20_000 * 2 * size_of::<Version>(), "two versions of each key: {}", spent.bytes());
+        assert!(spent.bytes() > 20_000 * size_of::<History>(), "each key had a history: {}", spent.bytes());
         let before = spent.bytes();
-        spent.give_back(1 << 20);
-        assert!((before - (1 << 20) - (64 << 10)..=before - (1 << 20)).contains(&spent.bytes()), "{}", spent.bytes());
+        spent.give_back(1 << 19);
+        assert!((before - (1 << 19) - (64 << 10)..=before - (1 << 19)).contains(&spent.bytes()), "{}", spent.bytes());
         spent.give_back(usize::MAX);
         assert_eq!(spent.bytes(), 0);
         assert!(steps > 20_000 / 777, "each call looks at no more keys than it may");
@@ -246,7 +251,7 @@ fn check_prune(versions: &[Version], compact_revision: i64, expected: &[Version]
     }
     let mut dead = Vec::new();
     assert_eq!(index.prune(None, 10, compact_revision, &mut |location| dead.push(location), &mut spent), None);
-    assert_eq!(index.get(b"key"), expected);
+    assert_eq!(index.get(b"key").iter().collect::<Vec<_>>(), expected);
     assert_eq!(index.keys(), u64::from(!expected.is_empty()));
     assert_eq!(dead.len(), versions.len() - expected.len());
     assert!(dead.iter().all(|&location| expected.iter().all(|version| version.location != location)));
@@ -311,8 +316,83 @@ fn a_key_with_many_versions_is_compacted_again_and_again() {
             let mut dead = Vec::new();
             index.prune(None, 10, compacted, &mut |location| dead.push(location), &mut spent);
             assert_eq!(dead, gone);
-            assert_eq!(index.get(b"key"), kept);
+            assert_eq!(index.get(b"key").iter().collect::<Vec<_>>(), kept);
             index.check();
         }
     }
+}
+
+/// Returns a copy of the versions up to a revision. `between` may append newer ones after each step of the export.
+fn exported_and_imported(index: &mut KeyIndex, revision: i64, mut between: impl FnMut(&mut KeyIndex)) -> KeyIndex {
+    let (mut export, mut items) = (Export::new(), Vec::new());
+    while export.step(index, |version| version.main <= revision, &mut items) {
+        between(index);
+    }
+
+    let mut import = Import::new(items.len() as u64);
+    import.read(&items, &mut |_, _| {}).unwrap();
+    import.finish().unwrap()
+}
+
+#[test]
+fn an_export_shows_one_revision_while_versions_are_appended() {
+    for seed in 0..6 {
+        let mut random = SeededRandom::new(seed);
+        let mut main = 1;
+        // Three keys get thousands of versions, which take several items. The leases make columns widen.
+        let mut write = |index: &mut KeyIndex| {
+            main += 1;
+            let key = if random.one_in(2) { vec![b'h', random.below(3) as u8] } else { random_key(&mut random) };
+            let lease = if main > 15_000 { random.next_u64() as i64 } else { 0 };
+            let version = if random.one_in(5) { deletion(main, 0) } else { Version { lease, ..put(main, 0) } };
+            index.append(&key, version);
+            (key, version)
+        };
+
+        let (mut index, mut model) = (KeyIndex::new(), Model::new());
+        for _ in 2..=15_000 {
+            let (key, version) = write(&mut index);
+            model.entry(key).or_default().push(version);
+        }
+        let copy = exported_and_imported(&mut index, 15_000, |index| (0..20).for_each(|_| drop(write(index))));
+        assert_equal(&copy, &model, seed);
+    }
+}
+
+#[test]
+fn no_changed_export_makes_the_import_panic_or_breaks_the_tree() {
+    let mut index = KeyIndex::new();
+    for main in 2..200 {
+        index.append(format!("key/{}", main % 90).as_bytes(), put(main, 0));
+    }
+    let (mut export, mut items) = (Export::new(), Vec::new());
+    while export.step(&index, |_| true, &mut items) {}
+
+    let mut refused = 0;
+    for (offset, mask) in (0..items.len()).flat_map(|offset| [(offset, 1), (offset, 0x80)]) {
+        let mut changed = items.clone();
+        changed[offset] ^= mask;
+        let mut import = Import::new(changed.len() as u64);
+        match import.read(&changed, &mut |_, _| {}).and_then(|()| import.finish()) {
+            Some(index) => index.check(),
+            None => refused += 1,
+        }
+    }
+    assert!(refused > 100, "{refused}");
+}
+
+#[test]
+fn a_key_with_a_long_common_prefix_takes_few_bytes() {
+    let mut index = KeyIndex::new();
+    for number in 0..50_000 {
+        let key = format!("/registry/pods/namespace-{:02}/pod-{number:08}", number % 50);
+        index.append(key.as_bytes(), put(number + 2, 0));
+    }
+
+    let (mut bytes, mut next) = (0, Some(Vec::new()));
+    while let Some(from) = next {
+        let (leaf, after) = index.leaf_from(&from);
+        (bytes, next) = (bytes + leaf.heap_bytes(), after);
+    }
+    assert!(bytes < 50_000 * 25, "{} bytes for each key of 40 bytes", bytes / 50_000);
 }

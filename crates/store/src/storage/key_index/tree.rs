@@ -7,18 +7,18 @@
 //! - `separators[i]` is greater than every key in child `i`, and at most the first key in child `i + 1`.
 //! - `live[i]` is the number of live keys in child `i`.
 
-use super::history::{History, Remains};
-use super::keys::{KeyList, make_room};
+use super::history::Versions;
+use super::keys::{KeyList, make_room, shared_bytes};
+use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::spent::Spent;
 use super::version::Version;
 use crate::kv::range::{KeyRange, RangeEnd};
+use crate::kv::revision::Revision;
 use crate::storage::revlog::Location;
 use std::iter;
 use std::mem;
 use std::ops::ControlFlow;
 
-/// Maximum number of keys in a leaf.
-const LEAF_KEYS_MAX: usize = 64;
 /// Maximum number of children of an inner node.
 const CHILDREN_MAX: usize = 64;
 /// A node with more bytes of keys than this splits before it is full, so that an insertion moves few bytes.
@@ -27,7 +27,7 @@ const NODE_KEY_BYTES_MAX: usize = 16 << 10;
 const CHILDREN_MIN_TO_SPLIT: usize = 4;
 
 /// A callback that a walk calls with each key and its versions. It returns whether the walk continues.
-type Visit<'a> = dyn FnMut(&[u8], &[Version]) -> ControlFlow<()> + 'a;
+type Visit<'a> = dyn FnMut(&[u8], Versions<'_>) -> ControlFlow<()> + 'a;
 
 /// An ordered index with subtree counts.
 #[derive(Default)]
@@ -36,6 +36,7 @@ pub struct KeyIndex {
     keys: u64,
     live: u64,
     versions: u64,
+    changes: u64,
 }
 
 impl KeyIndex {
@@ -59,6 +60,11 @@ impl KeyIndex {
         self.versions
     }
 
+    /// Returns how many versions were appended, pruned or relocated since the index was created or imported.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
+    }
+
     /// Adds the newest version of a key, and returns the key's previous version.
     ///
     /// Panics unless `version` is newer than all versions of the key, because changes arrive in revision order.
@@ -70,19 +76,17 @@ impl KeyIndex {
 
         self.live = changed(self.live, appended.live_change);
         self.versions += 1;
+        self.changes += 1;
         if appended.previous.is_none() {
             self.keys += 1;
         }
         appended.previous
     }
 
-    /// Returns all versions of a key in revision order, or an empty slice if the key is unknown.
-    pub fn get(&self, key: &[u8]) -> &[Version] {
+    /// Returns all versions of a key, which are none if the key is unknown.
+    pub fn get(&self, key: &[u8]) -> Versions<'_> {
         let leaf = self.root.leaf(key);
-        match leaf.keys.search(key) {
-            Ok(position) => leaf.histories[position].versions(),
-            Err(_) => &[],
-        }
+        leaf.keys.search(key).map(|position| leaf.versions(position)).unwrap_or_default()
     }
 
     /// Counts the keys in the range that exist at the head revision, in O(log n).
@@ -112,7 +116,7 @@ impl KeyIndex {
             _ if range.is_empty() => {}
             RangeEnd::Single => {
                 let versions = self.get(&range.start);
-                if versions.last().is_some_and(|newest| wanted == Wanted::All || !newest.is_deletion()) {
+                if wanted.includes(versions) {
                     let _ = visit(&range.start, versions);
                 }
             }
@@ -154,6 +158,7 @@ impl KeyIndex {
         let Pruning { last, keys_removed, versions_removed, .. } = pruning;
         self.keys -= keys_removed;
         self.versions -= versions_removed;
+        self.changes += versions_removed;
 
         // Shrink the tree while its root has at most one child.
         loop {
@@ -171,16 +176,48 @@ impl KeyIndex {
     pub fn relocate(&mut self, key: &[u8], main: i64, sub: u32, from: Location, to: Location) -> bool {
         let leaf = self.root.leaf_mut(key);
         let Ok(position) = leaf.keys.search(key) else { return false };
-        let versions = leaf.histories[position].versions_mut();
-        let Ok(found) = versions.binary_search_by_key(&(main, sub), |version| (version.main, version.sub)) else {
-            return false;
-        };
+        let is_moved = leaf.relocate(position, Revision { main, sub: sub.into() }, from, to);
+        self.changes += u64::from(is_moved);
+        is_moved
+    }
 
-        let version = &mut versions[found];
-        if version.location != from {
+    /// Returns the leaf that `key` belongs into, and the lower bound of the next leaf, if there is one.
+    pub(super) fn leaf_from(&self, key: &[u8]) -> (&Leaf, Option<Vec<u8>>) {
+        let (mut node, mut next) = (&self.root, None);
+        loop {
+            match node {
+                Node::Leaf(leaf) => return (leaf, next),
+                Node::Inner(inner) => {
+                    let position = inner.separators.up_to(key);
+                    if position < inner.separators.len() {
+                        next = Some(inner.separators.get(position));
+                    }
+                    node = &inner.children[position];
+                }
+            }
+        }
+    }
+
+    /// Adds a whole leaf at the right edge. Returns false, and changes nothing, unless its keys are above all others.
+    pub(super) fn push_leaf(&mut self, leaf: Leaf) -> bool {
+        let (first, last) = (leaf.keys.get(0), self.root.last_key());
+        if last.as_ref().is_some_and(|last| *last >= first) {
             return false;
         }
-        version.location = to;
+
+        let live = leaf.live_before(leaf.len());
+        self.live += live;
+        self.keys += leaf.len() as u64;
+        self.versions += leaf.histories.iter().fold(leaf.len(), |sum, history| sum + history.len()) as u64;
+
+        let right = Node::Leaf(leaf);
+        let Some(last) = last else {
+            self.root = right;
+            return true;
+        };
+        if let Some(split) = self.root.push_leaf(Split { separator: shortest_separator(&last, first), right }, live) {
+            self.root = Node::above(mem::take(&mut self.root), split);
+        }
         true
     }
 
@@ -219,6 +256,12 @@ enum Wanted {
     Live,
 }
 
+impl Wanted {
+    fn includes(self, versions: Versions<'_>) -> bool {
+        versions.last().is_some_and(|newest| self == Self::All || !newest.is_deletion())
+    }
+}
+
 /// The effect of an insertion on a subtree.
 struct Appended {
     previous: Option<Version>,
@@ -249,12 +292,6 @@ enum Node {
     Inner(Inner),
 }
 
-#[derive(Default)]
-pub(super) struct Leaf {
-    keys: KeyList,
-    histories: Vec<History>,
-}
-
 struct Inner {
     separators: KeyList,
     children: Vec<Node>,
@@ -278,7 +315,7 @@ impl Node {
 
     fn live(&self) -> u64 {
         match self {
-            Self::Leaf(leaf) => leaf.live_before(leaf.histories.len()),
+            Self::Leaf(leaf) => leaf.live_before(leaf.len()),
             Self::Inner(inner) => inner.live.iter().sum(),
         }
     }
@@ -303,6 +340,22 @@ impl Node {
         }
     }
 
+    fn last_key(&self) -> Option<Vec<u8>> {
+        match self {
+            Self::Leaf(leaf) => leaf.len().checked_sub(1).map(|last| leaf.keys.get(last)),
+            Self::Inner(inner) => inner.children.last()?.last_key(),
+        }
+    }
+
+    /// Adds a leaf with `live` live keys, as if the last leaf had been split. Returns the split of this node, if any.
+    fn push_leaf(&mut self, leaf: Split, live: u64) -> Option<Split> {
+        let Self::Inner(inner) = self else { return Some(leaf) };
+        let last = inner.children.len() - 1;
+        inner.live[last] += live;
+        let split = inner.children[last].push_leaf(leaf, live)?;
+        inner.adopt(last, split, Edge::Right)
+    }
+
     /// Counts the live keys that are less than `key`.
     fn live_below(&self, key: &[u8]) -> u64 {
         let mut node = self;
@@ -321,7 +374,7 @@ impl Node {
 
     fn append(&mut self, key: &[u8], version: Version, edge: Edge) -> Appended {
         match self {
-            Self::Leaf(leaf) => leaf.append(key, version, edge),
+            Self::Leaf(leaf) => append_to_leaf(leaf, key, version, edge),
             Self::Inner(inner) => inner.append(key, version, edge),
         }
     }
@@ -331,12 +384,10 @@ impl Node {
             Self::Leaf(leaf) => {
                 let from = leaf.keys.below(start);
                 let to = end.map_or(leaf.keys.len(), |end| leaf.keys.below(end));
-                for position in from..to {
-                    let history = &leaf.histories[position];
-                    if wanted == Wanted::All || history.is_live() {
-                        visit(leaf.keys.get(position), history.versions())?;
-                    }
-                }
+                leaf.keys.each(from..to, |position, key| {
+                    let versions = leaf.versions(position);
+                    if wanted.includes(versions) { visit(key, versions) } else { ControlFlow::Continue(()) }
+                })?;
             }
             Self::Inner(inner) => {
                 let from = inner.separators.up_to(start);
@@ -353,14 +404,14 @@ impl Node {
 
     fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
         match self {
-            Self::Leaf(leaf) => leaf.prune(after, pruning),
+            Self::Leaf(leaf) => pruning.prune_leaf(leaf, after),
             Self::Inner(inner) => inner.prune(after, pruning),
         }
     }
 
     fn is_empty(&self) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.histories.is_empty(),
+            Self::Leaf(leaf) => leaf.len() == 0,
             Self::Inner(inner) => inner.children.is_empty(),
         }
     }
@@ -370,7 +421,7 @@ impl Node {
     fn fits_with(&self, right: &Self) -> bool {
         match (self, right) {
             (Self::Leaf(left), Self::Leaf(right)) => {
-                left.histories.len() + right.histories.len() <= LEAF_KEYS_MAX / 2
+                left.len() + right.len() <= LEAF_KEYS_MAX / 2
                     && left.keys.byte_length() + right.keys.byte_length() <= NODE_KEY_BYTES_MAX / 2
             }
             (Self::Inner(left), Self::Inner(right)) => {
@@ -384,11 +435,7 @@ impl Node {
     /// Merges the right sibling into this node. `separator` is the parent's separator between the two.
     fn merge(&mut self, separator: &[u8], right: Self) {
         match (self, right) {
-            (Self::Leaf(left), Self::Leaf(right)) => {
-                left.keys.append(&right.keys);
-                left.histories.reserve_exact(right.histories.len());
-                left.histories.extend(right.histories);
-            }
+            (Self::Leaf(left), Self::Leaf(right)) => left.append(right),
             (Self::Inner(left), Self::Inner(right)) => {
                 left.separators.insert(left.separators.len(), separator);
                 left.separators.append(&right.separators);
@@ -404,16 +451,17 @@ impl Node {
         let in_bounds = |key: &[u8]| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high);
         match self {
             Self::Leaf(leaf) => {
-                assert_eq!(leaf.keys.len(), leaf.histories.len());
+                assert_eq!(leaf.keys.len(), leaf.newest.len());
                 assert!(leaf.keys.len() <= LEAF_KEYS_MAX);
-                for (position, history) in leaf.histories.iter().enumerate() {
-                    assert!(in_bounds(leaf.keys.get(position)), "a key lies between its separators");
+                assert!(leaf.histories.is_sorted_by(|left, right| left.position < right.position));
+                assert!(leaf.histories.iter().all(|older| older.len() > 0 && usize::from(older.position) < leaf.len()));
+                for position in 0..leaf.len() {
+                    assert!(in_bounds(&leaf.keys.get(position)), "a key lies between its separators");
                     assert!(position == 0 || leaf.keys.get(position - 1) < leaf.keys.get(position), "keys rise");
-                    assert!(!history.versions().is_empty(), "a key has a version");
                     totals.keys += 1;
-                    totals.live += u64::from(history.is_live());
-                    totals.versions += history.versions().len() as u64;
+                    totals.versions += leaf.versions(position).len() as u64;
                 }
+                totals.live += leaf.live_before(leaf.len());
             }
             Self::Inner(inner) => {
                 assert_eq!(inner.separators.len() + 1, inner.children.len());
@@ -422,100 +470,62 @@ impl Node {
                 for (position, child) in inner.children.iter().enumerate() {
                     assert!(!child.is_empty(), "no node is empty");
                     assert_eq!(inner.live[position], child.live(), "the count of a subtree");
-                    let below = if position == 0 { low } else { Some(inner.separators.get(position - 1)) };
-                    let above = if position == inner.separators.len() {
-                        high
-                    } else {
-                        assert!(in_bounds(inner.separators.get(position)));
-                        Some(inner.separators.get(position))
-                    };
-                    child.check(below, above, totals);
+                    let below = position.checked_sub(1).map(|before| inner.separators.get(before));
+                    let above = (position < inner.separators.len()).then(|| inner.separators.get(position));
+                    assert!(above.as_deref().is_none_or(in_bounds));
+                    child.check(below.as_deref().or(low), above.as_deref().or(high), totals);
                 }
             }
         }
     }
 }
 
-impl Leaf {
-    fn live_before(&self, position: usize) -> u64 {
-        self.histories[..position].iter().filter(|history| history.is_live()).count() as u64
-    }
-
-    fn append(&mut self, key: &[u8], version: Version, edge: Edge) -> Appended {
-        let live = i64::from(!version.is_deletion());
-        match self.keys.search(key) {
-            Ok(position) => {
-                let history = &mut self.histories[position];
-                let previous = *history.newest();
-                history.push(version);
-                let live_change = live - i64::from(!previous.is_deletion());
-                Appended { previous: Some(previous), live_change, split: None }
-            }
-            Err(position) => {
-                self.keys.insert(position, key);
-                make_room(&mut self.histories, 1);
-                self.histories.insert(position, History::One(version));
-
-                let count = self.histories.len();
-                let full = count > LEAF_KEYS_MAX || (self.keys.byte_length() > NODE_KEY_BYTES_MAX && count > 1);
-                let at = if edge == Edge::Right && position + 1 == count { count - 1 } else { count / 2 };
-                Appended { previous: None, live_change: live, split: full.then(|| self.split(at)) }
-            }
+fn append_to_leaf(leaf: &mut Leaf, key: &[u8], version: Version, edge: Edge) -> Appended {
+    let live = i64::from(!version.is_deletion());
+    let position = match leaf.keys.search(key) {
+        Ok(position) => {
+            let previous = leaf.push(position, version);
+            return Appended {
+                previous: Some(previous),
+                live_change: live - i64::from(!previous.is_deletion()),
+                split: None,
+            };
         }
-    }
+        Err(position) => position,
+    };
+    leaf.insert(position, key, version);
 
-    fn split(&mut self, position: usize) -> Split {
-        let separator = shortest_separator(self.keys.get(position - 1), self.keys.get(position)).to_vec();
-        let keys = self.keys.split_off(position);
-        let histories = self.histories.split_off(position);
-        self.histories.shrink_to_fit();
-        Split { separator, right: Node::Leaf(Self { keys, histories }) }
-    }
+    let count = leaf.len();
+    let is_full = count > LEAF_KEYS_MAX || (leaf.keys.byte_length() > NODE_KEY_BYTES_MAX && count > 1);
+    let split = is_full.then(|| {
+        let at = if edge == Edge::Right && position + 1 == count { count - 1 } else { count / 2 };
+        let separator = shortest_separator(&leaf.keys.get(at - 1), leaf.keys.get(at));
+        Split { separator, right: Node::Leaf(leaf.split_off(at)) }
+    });
+    Appended { previous: None, live_change: live, split }
+}
 
-    fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
-        let from = after.map_or(0, |after| self.keys.up_to(after));
-        let count = (self.histories.len() - from).min(pruning.keys_left);
-        pruning.keys_left -= count;
-        if pruning.keys_left == 0 && count > 0 {
-            pruning.last = Some(self.keys.get(from + count - 1).to_vec());
+impl Pruning<'_> {
+    fn prune_leaf(&mut self, leaf: &mut Leaf, after: Option<&[u8]>) {
+        let from = after.map_or(0, |after| leaf.keys.up_to(after));
+        let count = (leaf.len() - from).min(self.keys_left);
+        self.keys_left -= count;
+        if self.keys_left == 0 && count > 0 {
+            self.last = Some(leaf.keys.get(from + count - 1));
         }
 
-        // Count the versions to drop first, so that a leaf without any is left untouched.
         let mut forgotten = [0; LEAF_KEYS_MAX];
-        let (mut versions_removed, mut keys_removed) = (0, 0);
-        for (history, forgotten) in iter::zip(&self.histories, &mut forgotten).skip(from).take(count) {
-            *forgotten = history.forgotten(pruning.compact_revision);
-            versions_removed += *forgotten;
-            keys_removed += usize::from(*forgotten == history.versions().len());
+        for (position, forgotten) in forgotten.iter_mut().enumerate().skip(from).take(count) {
+            let versions = leaf.versions(position);
+            *forgotten = versions.forgotten(self.compact_revision);
+            versions.range(0..*forgotten).for_each(|version| (self.dead)(version.location));
+            self.versions_removed += *forgotten as u64;
+            self.keys_removed += u64::from(*forgotten == versions.len());
         }
-        if versions_removed == 0 {
-            return;
-        }
-        pruning.versions_removed += versions_removed as u64;
-        pruning.keys_removed += keys_removed as u64;
 
-        // Build a new leaf instead of editing the old one, so that the old leaf's memory can be freed later.
-        let mut old = mem::take(self);
-        let mut kept = [true; LEAF_KEYS_MAX];
-        self.histories.reserve_exact(old.histories.len() - keys_removed);
-        for (position, history) in old.histories.iter_mut().enumerate() {
-            for version in &history.versions()[..forgotten[position]] {
-                (pruning.dead)(version.location);
-            }
-            match history.without(forgotten[position]) {
-                Remains::Everything => self.histories.push(history.take()),
-                Remains::Something(history) => self.histories.push(history),
-                Remains::Nothing => kept[position] = false,
-            }
+        if forgotten.iter().any(|&versions| versions > 0) {
+            self.spent.push(leaf.forget(&forgotten));
         }
-        self.keys = old.keys.copy_kept(|position| kept[position]);
-        pruning.spent.push(old);
-    }
-
-    /// Returns the heap memory of the leaf, in bytes.
-    pub(super) fn heap_bytes(&self) -> usize {
-        let histories: usize = self.histories.iter().map(History::heap_bytes).sum();
-        self.keys.heap_bytes() + self.histories.capacity() * size_of::<History>() + histories
     }
 }
 
@@ -527,29 +537,31 @@ impl Inner {
         let mut appended = self.children[position].append(key, version, child_edge);
         self.live[position] = changed(self.live[position], appended.live_change);
 
-        // If the child was split, adopt its right part. That may in turn split this node.
-        if let Some(split) = appended.split.take() {
-            let right_live = split.right.live();
-            self.live[position] -= right_live;
-            make_room(&mut self.live, 1);
-            self.live.insert(position + 1, right_live);
-            self.separators.insert(position, &split.separator);
-            make_room(&mut self.children, 1);
-            self.children.insert(position + 1, split.right);
-
-            let count = self.children.len();
-            let full = count > CHILDREN_MAX
-                || (self.separators.byte_length() > NODE_KEY_BYTES_MAX && count >= CHILDREN_MIN_TO_SPLIT);
-            let at = if edge == Edge::Right && is_last { count - 1 } else { count / 2 };
-            appended.split = full.then(|| self.split(at));
-        }
+        appended.split = appended.split.and_then(|split| self.adopt(position, split, child_edge));
         appended
+    }
+
+    /// Adds the right part of the child at `position`, which was split. That may in turn split this node. `edge` says
+    /// where the child is.
+    fn adopt(&mut self, position: usize, split: Split, edge: Edge) -> Option<Split> {
+        let right_live = split.right.live();
+        self.live[position] -= right_live;
+        make_room(&mut self.live, 1);
+        self.live.insert(position + 1, right_live);
+        self.separators.insert(position, &split.separator);
+        make_room(&mut self.children, 1);
+        self.children.insert(position + 1, split.right);
+
+        let count = self.children.len();
+        let is_full = count > CHILDREN_MAX
+            || (self.separators.byte_length() > NODE_KEY_BYTES_MAX && count >= CHILDREN_MIN_TO_SPLIT);
+        is_full.then(|| self.split(if edge == Edge::Right { count - 1 } else { count / 2 }))
     }
 
     /// Moves the children from `position` on into a new node. The separator before them moves up to the parent.
     fn split(&mut self, position: usize) -> Split {
         let separators = self.separators.split_off(position);
-        let separator = self.separators.get(position - 1).to_vec();
+        let separator = self.separators.get(position - 1);
         self.separators.remove(position - 1);
         let children = self.children.split_off(position);
         self.children.shrink_to_fit();
@@ -585,7 +597,7 @@ impl Inner {
             } else if position > 0 && self.children[position - 1].fits_with(&self.children[position]) {
                 let right = self.children.remove(position);
                 self.live[position - 1] += self.live.remove(position);
-                self.children[position - 1].merge(self.separators.get(position - 1), right);
+                self.children[position - 1].merge(&self.separators.get(position - 1), right);
                 self.separators.remove(position - 1);
             } else {
                 position += 1;
@@ -600,8 +612,8 @@ fn changed(live: u64, change: i64) -> u64 {
 }
 
 /// Returns the shortest key that is greater than `left` and at most `right`. Requires `left < right`.
-fn shortest_separator<'a>(left: &[u8], right: &'a [u8]) -> &'a [u8] {
-    debug_assert!(left < right, "the keys of a leaf are strictly sorted");
-    let shared = iter::zip(left, right).take_while(|(a, b)| a == b).count();
-    &right[..shared + 1]
+fn shortest_separator(left: &[u8], mut right: Vec<u8>) -> Vec<u8> {
+    debug_assert!(*left < *right, "the keys of a leaf are strictly sorted");
+    right.truncate(shared_bytes(left, &right) + 1);
+    right
 }

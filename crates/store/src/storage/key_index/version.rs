@@ -7,10 +7,7 @@ use crate::storage::revlog::{LoadedEntry, Location};
 use bytes::BufMut;
 
 /// The metadata of one version of a key, which is available without reading the disk.
-///
-/// It is packed, so that a key's only version and the tag of its history take 56 bytes together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[repr(Rust, packed(4))]
 pub struct Version {
     /// The revision that wrote this version (`mod_revision`).
     pub main: i64,

@@ -75,11 +75,11 @@ impl MiniStore {
         let view = self.log.view();
         let mut contents = Vec::new();
         self.index.walk(&KeyRange::all(), &mut |key, versions| {
-            let read = |version: &Version| {
+            let read = |version: Version| {
                 let record = view.read(version.location).expect("a live record can be read");
                 assert_eq!(record.revision, Revision { main: version.main, sub: version.sub.into() });
                 // Where a record lies may change; what it says may not.
-                (Version { location: Location::default(), ..*version }, record.key_value)
+                (Version { location: Location::default(), ..version }, record.key_value)
             };
             contents.push((key.to_vec(), versions.iter().map(read).collect()));
             ControlFlow::Continue(())
@@ -92,7 +92,7 @@ impl MiniStore {
         self.applied += 1;
         for sub in 0..random.below(3) as u32 + 1 {
             let key = self.hostile.key(format!("key-{:02}", random.below(12)));
-            let newest = self.index.get(&key).last().copied().filter(|version| !version.is_deletion());
+            let newest = self.index.get(&key).last().filter(|version| !version.is_deletion());
             let deletion = newest.is_some() && random.one_in(4);
             let (create_revision, version) = match newest {
                 _ if deletion => (0, 0),

@@ -6,7 +6,7 @@
 use super::generations::{StoreFolder, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
-use crate::storage::revlog::{RevLog, RevLogConfig, verify_segment};
+use crate::storage::revlog::{RevLog, RevLogConfig, has_broken_directory, segment_path, verify_segment};
 use quorate_proto::quoratepb::Checkpoint;
 use std::sync::Arc;
 
@@ -53,6 +53,9 @@ pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
         report.bytes += reference.length;
         if let Err(error) = verify_segment(&**disk, &folder, reference) {
             report.errors.push(error);
+        } else if has_broken_directory(&**disk, &folder, reference) {
+            let what = "one of the two directories of a compressed segment is broken";
+            report.redundant.push(DiskError::corrupt(segment_path(&folder, reference.id), 0, what));
         }
     }
     if report.errors.is_empty() {

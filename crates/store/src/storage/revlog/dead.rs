@@ -20,6 +20,12 @@ pub(super) struct DeadRecords {
 }
 
 impl DeadRecords {
+    /// Restores a set from its form in a checkpoint and the total length of its records.
+    pub(super) fn decode(encoded: &Bytes, bytes: u64) -> Option<Self> {
+        let offsets = Self::decode_offsets(encoded)?.into_iter().collect();
+        Some(Self { offsets, bytes, encoded: OnceLock::from(Bytes::copy_from_slice(encoded)) })
+    }
+
     /// Marks a record as dead. Returns its length, or 0 if it was already marked.
     pub(super) fn insert(&mut self, offset: u32, length: u32) -> u64 {
         if !self.offsets.insert(offset) {

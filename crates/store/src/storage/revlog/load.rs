@@ -7,9 +7,11 @@
 use super::contents::Contents;
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
+use super::header::HEADER_BYTES;
 use super::record::{KeyFields, LoadedEntry, Location, key_fields};
 use super::scan::{Blocks, Verified};
-use super::segment::{HEADER_BYTES, Segment, Span, segment_path};
+use super::segment::{Segment, segment_path};
+use super::span::Span;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
@@ -132,6 +134,9 @@ impl Opening {
         visit: &mut Tell<'_>,
     ) -> Result<(Arc<Segment>, FooterBuilder), DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
+        if segment.compressed().is_some() {
+            return Err(segment.corrupt(0, "a compressed segment, expected one that is not sealed"));
+        }
         let length = segment.written();
         if length < reference.length {
             let what = format!("the end of the file, expected {} bytes", reference.length);

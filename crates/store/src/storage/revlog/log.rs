@@ -4,6 +4,7 @@
 //! Crash safety rests on two rules. First, a file that the latest durable checkpoint lists is never deleted, and never
 //! changed below the listed length. Second, nothing more is written after a disk error.
 
+use super::compression::Uncompressed;
 use super::dead::DeadRecords;
 use super::footer::FooterBuilder;
 use super::load::{Opening, open_broken};
@@ -52,6 +53,7 @@ pub struct RevLog {
     pub(super) next_id: u32,
     /// Segments that were sealed since the last sync.
     pub(super) unsynced: Vec<Arc<Segment>>,
+    pub(super) uncompressed: Uncompressed,
     /// Whether files were created since the folder was last synced.
     pub(super) names_changed: bool,
     last: Revision,
@@ -144,6 +146,8 @@ impl RevLog {
             Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
         log.active = growing.map(|(segment, footer)| Active { synced_length: segment.written(), segment, footer });
         log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
+        let plain = log.sealed.iter().filter(|segment| segment.compressed().is_none());
+        log.uncompressed.ready = plain.map(|segment| segment.id()).collect();
         log.renew_view();
         Ok(log)
     }
@@ -176,6 +180,7 @@ impl RevLog {
             next_id: 1,
             sizes: Sizes::default(),
             unsynced: Vec::new(),
+            uncompressed: Uncompressed::default(),
             names_changed: false,
             last: Revision::default(),
             view: SegmentSet::new(folder, Vec::new(), []),
@@ -259,7 +264,7 @@ impl RevLog {
         (self.sizes.record_bytes + active).saturating_sub(self.sizes.dead_bytes)
     }
 
-    /// Returns the total bytes of all segments, including buffered records and files that wait for deletion.
+    /// Returns the total bytes of all segments before compression, including buffered records and files that wait for deletion.
     pub fn disk_bytes(&self) -> u64 {
         let active = self.active.as_ref().map_or(0, |active| active.segment.length());
         let outputs: u64 =
@@ -286,6 +291,7 @@ impl RevLog {
         for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::NotNext) {
             retired.named = Named::No;
         }
+        self.uncompressed.ready.extend(self.uncompressed.syncing.drain(..));
         self.leftovers.due.append(&mut self.leftovers.waiting);
         self.measure();
     }
@@ -408,6 +414,7 @@ impl RevLog {
 
     fn begin_sync_all(&mut self) -> Result<Syncing, DiskError> {
         let mut files = std::mem::take(&mut self.unsynced);
+        self.uncompressed.syncing.extend(files.iter().map(|segment| segment.id()));
         if let Some(active) = &mut self.active {
             active.segment.flush()?;
             if active.synced_length != active.segment.length() {
@@ -429,7 +436,12 @@ impl RevLog {
 
     /// Returns the same list of segments as [`Self::sync`], but makes nothing durable.
     pub fn references(&self) -> Vec<SegmentRef> {
-        let dead = |segment: &Segment| self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
-        self.ordered().map(|segment| SegmentRef { dead_offsets: dead(segment), ..segment.reference() }).collect()
+        self.ordered().map(|segment| self.reference_of(segment)).collect()
+    }
+
+    /// Returns the reference by which a checkpoint would list a segment now.
+    pub(super) fn reference_of(&self, segment: &Segment) -> SegmentRef {
+        let dead_offsets = self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
+        SegmentRef { dead_offsets, ..segment.reference() }
     }
 }

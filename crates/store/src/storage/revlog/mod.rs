@@ -4,16 +4,24 @@
 //! New records are appended to the *active* segment. A full segment is *sealed* with a footer that indexes its records.
 //! Compaction marks records as *dead*, and a *rewrite* copies the live records of mostly dead segments into new
 //! segments. The key index decides which records are live, and the checkpoint writer decides when the log is synced.
+//! The file of a sealed segment may later be replaced by a *compressed* one that reads as the same bytes.
 //!
 //! Revisions increase strictly along the ordered segments, and a sealed segment never changes. A record is returned
 //! only after its checksum has been verified.
 
+mod compressed;
+mod compression;
+mod compressor;
 mod condition;
 mod contents;
+mod coverage;
 mod dead;
+mod directory;
 mod footer;
+mod header;
 mod load;
 mod log;
+mod payloads;
 mod record;
 mod records;
 mod rewrite;
@@ -22,12 +30,14 @@ mod salvage;
 mod scan;
 mod segment;
 mod sizes;
+mod span;
 mod syncing;
 mod view;
 
 #[cfg(test)]
 mod tests;
 
+pub use compressor::{Compressed, Compression};
 pub use log::{RevLog, RevLogConfig};
 pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
@@ -35,9 +45,14 @@ pub use syncing::Syncing;
 pub use view::SegmentSet;
 
 pub(crate) use contents::CONTENTS_BYTES;
+pub(crate) use coverage::{Coverage, Fingerprint};
+pub(crate) use header::{FORMAT_VERSION, HEADER_BYTES, encode_header};
 pub(crate) use load::Opening;
-pub(crate) use record::{decode, key_fields};
+pub(crate) use payloads::{Checksums, Payload, Payloads};
+pub(crate) use record::{Reader, decode, key_fields};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{Salvaged, salvage};
-pub(crate) use scan::{Blocks, check_segment, complete_segment, copy_records, is_complete, verify_segment};
-pub(crate) use segment::{FORMAT_VERSION, HEADER_BYTES, Segment, encode_header, segment_path};
+pub(crate) use scan::{
+    Blocks, check_segment, complete_segment, copy_records, has_broken_directory, is_complete, verify_segment,
+};
+pub(crate) use segment::{Segment, segment_path};

@@ -222,6 +222,21 @@ pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'
     Some(if deletion { KeyFields { create_revision: 0, version: 0, lease: 0, ..fields } } else { fields })
 }
 
+/// Returns where the value lies in a payload. The range is empty if there is none, or if the fields are not in the order
+/// in which the store writes them.
+pub(super) fn value_range(key_value: &[u8]) -> Range<usize> {
+    let mut reader = Reader { bytes: key_value, position: 0 };
+    let mut find = || loop {
+        match reader.u8()? {
+            0x0a => drop(reader.delimited()?),
+            0x10 | 0x18 | 0x20 => drop(reader.varint()?),
+            0x2a => return reader.delimited().map(|value| reader.position - value.len()..reader.position),
+            _ => return None,
+        }
+    };
+    find().unwrap_or_default()
+}
+
 /// A cursor that reads numbers and byte strings from a slice. Its methods return `None` if the slice ends too early.
 pub(crate) struct Reader<'a> {
     pub(crate) bytes: &'a [u8],

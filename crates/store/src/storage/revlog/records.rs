@@ -6,10 +6,11 @@
 
 use super::dead::DeadRecords;
 use super::footer::FooterCursor;
+use super::header::HEADER_BYTES;
 use super::load::read_footer;
 use super::record::Record;
 use super::scan::Blocks;
-use super::segment::{HEADER_BYTES, Segment};
+use super::segment::Segment;
 use super::view::SegmentSet;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;

@@ -7,10 +7,11 @@
 //! been reported, and their files stay until a checkpoint that names the outputs is durable.
 
 use super::footer::{FooterBuilder, FooterCursor};
+use super::header::HEADER_BYTES;
 use super::load::{Footer, read_footer, rebuild_footer};
 use super::log::{Retired, RevLog};
 use super::record::{FRAME_BYTES, Location, decode, framed_length};
-use super::segment::{HEADER_BYTES, Segment};
+use super::segment::Segment;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use std::mem;
@@ -196,7 +197,7 @@ impl RevLog {
 
     /// Returns whether a segment should be rewritten, because it is damaged or has too few live records. A suspect
     /// segment must be examined first, because its damaged records cannot be copied.
-    fn is_wasteful(&self, segment: &Segment) -> bool {
+    pub(super) fn is_wasteful(&self, segment: &Segment) -> bool {
         let condition = segment.condition();
         // In an examined segment only dead records can be unreadable, and those are not copied.
         let is_loose =

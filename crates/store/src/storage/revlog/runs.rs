@@ -6,10 +6,11 @@
 //! segments, and around records that only one of the members still has. A run consists of whole, verified records.
 
 use super::footer::{FooterCursor, TRAILER_BYTES};
+use super::header::HEADER_BYTES;
 use super::load::{Footer, read_footer};
 use super::record::{FRAME_BYTES, framed_length};
 use super::scan::Blocks;
-use super::segment::{HEADER_BYTES, Segment};
+use super::segment::Segment;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use std::mem;

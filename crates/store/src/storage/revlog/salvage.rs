@@ -8,18 +8,21 @@
 //! records with valid checksums. So a record that follows the damage is accepted only if the damaged record certainly
 //! ends before it. Otherwise a gap is reported.
 
+use super::compressed::CompressedFile;
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
+use super::header::{HEADER_BYTES, encode_header};
 use super::record::{
     FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of, payload_start,
 };
-use super::segment::{HEADER_BYTES, segment_path};
+use super::segment::segment_path;
 use crate::error::DiskError;
 use crate::kv::encode::u32_at;
 use crate::kv::revision::Revision;
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, DiskFile, read_exact_at};
 use quorate_proto::quoratepb::SegmentRef;
 use std::io::ErrorKind;
+use std::sync::Arc;
 
 /// The size of one read. If a read fails, it is retried in blocks of `BLOCK_BYTES`, because a disk loses whole blocks.
 const READ_BYTES: usize = 1 << 20;
@@ -56,7 +59,7 @@ pub(crate) fn salvage(
     let mut last = Revision::default();
     for reference in references {
         let path = segment_path(folder, reference.id);
-        let bytes = read(disk, &path, reference.length)?;
+        let bytes = read(disk, &path, reference)?;
         let dead = DeadRecords::decode_offsets(&reference.dead_offsets).unwrap_or_default();
         let mut pass = Pass { path, bytes: &bytes, dead, newest, last, tell: &mut *tell };
         match reference.sealed.then(|| footer(&bytes)).flatten() {
@@ -75,12 +78,13 @@ pub(crate) fn salvage(
 
 /// Reads a file, with zeros in place of missing or unreadable bytes. A file that exists but cannot be opened is an
 /// error, because that is not a sign of damage.
-fn read(disk: &dyn Disk, path: &str, length: u64) -> Result<Vec<u8>, DiskError> {
-    let mut bytes = vec![0; usize::try_from(length).unwrap_or(0)];
+fn read(disk: &dyn Disk, path: &str, reference: &SegmentRef) -> Result<Vec<u8>, DiskError> {
+    let mut bytes = vec![0; usize::try_from(reference.length).unwrap_or(0)];
     let file = match disk.open(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(bytes),
         opened => opened.map_err(|error| DiskError::io(path, error))?,
     };
+    let file = as_compressed(&file, reference).unwrap_or(file);
 
     for (number, part) in bytes.chunks_mut(READ_BYTES).enumerate() {
         let offset = (number * READ_BYTES) as u64;
@@ -94,6 +98,17 @@ fn read(disk: &dyn Disk, path: &str, length: u64) -> Result<Vec<u8>, DiskError> 
         }
     }
     Ok(bytes)
+}
+
+/// Opens a file as a compressed one, even if its header is broken. A client's value can look like a directory, so a file
+/// that has the header or the length of the plain segment is never taken for a compressed one.
+fn as_compressed(file: &Arc<dyn DiskFile>, reference: &SegmentRef) -> Option<Arc<dyn DiskFile>> {
+    let header = read_exact_at(&**file, 0, HEADER_BYTES as usize).unwrap_or_default();
+    if !reference.sealed || header == encode_header(reference.id) || file.len().ok()? == reference.length {
+        return None;
+    }
+    let compressed = CompressedFile::open(file.clone()).filter(|file| file.segment_bytes() == reference.length)?;
+    Some(Arc::new(compressed))
 }
 
 /// Returns the footer's entries, if the footer is intact.

@@ -2,9 +2,10 @@
 //!
 //! Every record is verified before it is returned, and a scan ends at its first error.
 
+use super::header::HEADER_BYTES;
 use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
 use super::record::{FRAME_BYTES, Parts, decode, framed_length};
-use super::segment::{HEADER_BYTES, Segment};
+use super::segment::Segment;
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use quorate_proto::quoratepb::SegmentRef;
@@ -138,6 +139,13 @@ pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef)
     Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
         reference.sealed && segment.written() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
     })
+}
+
+/// Returns whether a compressed file has lost one of its two directories.
+pub(crate) fn has_broken_directory(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
+    let file =
+        Segment::open(disk, folder, reference.id, reference.length).ok().and_then(|segment| segment.compressed());
+    file.is_some_and(|file| !file.wrong_ends(reference.id).is_empty())
 }
 
 /// Reads a whole segment file, and verifies every record and that the footer matches the records.

@@ -5,14 +5,17 @@
 //! being written, and `buffer` holds the bytes appended after those. Only the log's single writer moves bytes from
 //! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
 
+use super::compressed::CompressedFile;
 use super::condition::Condition;
 use super::contents::Contents;
+use super::header::{COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, MAGIC, encode_header, encode_header_of};
 use super::record::{Location, Record, decode};
+use super::span::Span;
 use crate::error::DiskError;
 use crate::kv::encode::u32_at;
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Disk, DiskFile, read_exact_at};
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 use std::mem;
@@ -20,12 +23,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The header's length, and the offset of the first record.
-pub(crate) const HEADER_BYTES: u32 = 16;
-const MAGIC: [u8; 4] = *b"QSEG";
-pub(crate) const FORMAT_VERSION: u32 = 1;
-/// Distance in bytes between marks, which are the offsets at which a scan can begin.
-const MARK_SPACING_BYTES: u32 = 64 << 10;
 const NAME_SUFFIX: &str = ".seg";
 /// The Unix error number for a disk block that cannot be read.
 const EIO: i32 = 5;
@@ -35,9 +32,9 @@ pub(crate) fn segment_path(folder: &str, id: u32) -> String {
     format!("{folder}/{id:016x}{NAME_SUFFIX}")
 }
 
-/// Returns whether a file name in the log's folder belongs to a segment.
+/// Returns whether a file name in the log's folder belongs to a segment, or to its unfinished compressed copy.
 pub(crate) fn is_segment_name(name: &str) -> bool {
-    name.ends_with(NAME_SUFFIX)
+    name.strip_suffix(".new").unwrap_or(name).ends_with(NAME_SUFFIX)
 }
 
 /// Returns the id in a segment's file name, or `None` for any other name.
@@ -45,69 +42,11 @@ pub(crate) fn segment_id(name: &str) -> Option<u32> {
     u32::from_str_radix(name.strip_suffix(NAME_SUFFIX)?, 16).ok()
 }
 
-/// Returns the header with which a segment's file begins.
-pub(crate) fn encode_header(id: u32) -> [u8; HEADER_BYTES as usize] {
-    let mut header = [0; HEADER_BYTES as usize];
-    header[..4].copy_from_slice(&MAGIC);
-    header[4..8].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
-    header[8..12].copy_from_slice(&id.to_le_bytes());
-    let checksum = crc32c::crc32c(&header[..12]);
-    header[12..].copy_from_slice(&checksum.to_le_bytes());
-    header
-}
-
-/// The range of revisions in a segment, with a sparse index from revisions to offsets.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Span {
-    records: u64,
-    first_main: i64,
-    last_main: i64,
-    marks: Vec<Mark>,
-}
-
-/// An entry of the sparse index: the main revision and the offset of one record.
-#[derive(Clone, Copy, Debug)]
-struct Mark {
-    main: i64,
-    offset: u32,
-}
-
-impl Span {
-    /// Adds the next record of the segment.
-    pub(crate) fn push(&mut self, main: i64, offset: u32) {
-        if self.records == 0 {
-            self.first_main = main;
-        }
-        let last_marked = self.marks.last().map_or(HEADER_BYTES, |mark| mark.offset);
-        if offset - last_marked >= MARK_SPACING_BYTES {
-            self.marks.push(Mark { main, offset });
-        }
-        self.records += 1;
-        self.last_main = main;
-    }
-
-    /// Returns the offset from which to scan for the first record at or above revision `from`, or `None` if there is no
-    /// such record.
-    fn start_of(&self, from: i64) -> Option<u32> {
-        if self.records == 0 || self.last_main < from {
-            return None;
-        }
-        if self.first_main >= from {
-            return Some(HEADER_BYTES);
-        }
-
-        // A mark may lie in the middle of a revision's records, so the scan must begin at a mark with an older
-        // revision.
-        let older = self.marks.partition_point(|mark| mark.main < from);
-        Some(self.marks[..older].last().map_or(HEADER_BYTES, |mark| mark.offset))
-    }
-}
-
 /// A segment, shared by the writer and all readers.
 pub(crate) struct Segment {
     id: u32,
     path: String,
-    file: Arc<dyn DiskFile>,
+    file: RwLock<File>,
     /// Number of the segment's bytes that are in the file. A flush stores it under the `state` lock, and readers may
     /// load it without the lock.
     written: AtomicU64,
@@ -115,6 +54,12 @@ pub(crate) struct Segment {
     condition: Condition,
     /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
+}
+
+/// The file of a segment. Both forms read as the same bytes.
+enum File {
+    Plain(Arc<dyn DiskFile>),
+    Compressed(Arc<CompressedFile>),
 }
 
 #[derive(Default)]
@@ -155,15 +100,23 @@ impl Segment {
     pub(crate) fn create(disk: &dyn Disk, folder: &str, id: u32) -> Result<Arc<Self>, DiskError> {
         let path = segment_path(folder, id);
         let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
-        Ok(Self::new(id, path, file, 0, encode_header(id).to_vec()))
+        Ok(Self::new(id, path, File::Plain(file), 0, encode_header(id).to_vec()))
     }
 
     /// Creates a segment that consists of `written` bytes in the file, followed by `buffer`.
-    fn new(id: u32, path: String, file: Arc<dyn DiskFile>, written: u64, buffer: Vec<u8>) -> Arc<Self> {
+    fn new(id: u32, path: String, file: File, written: u64, buffer: Vec<u8>) -> Arc<Self> {
         let state = Mutex::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
         let written = AtomicU64::new(written);
         let is_deleted = AtomicBool::new(false);
-        Arc::new(Self { id, path, file, written, state, condition: Condition::default(), is_deleted })
+        Arc::new(Self {
+            id,
+            path,
+            file: RwLock::new(file),
+            written,
+            state,
+            condition: Condition::default(),
+            is_deleted,
+        })
     }
 
     /// Opens an existing segment file, truncates it to at most `length` bytes, and verifies its header. The caller then
@@ -177,15 +130,37 @@ impl Segment {
             _ => DiskError::io(&path, error),
         })?;
 
+        let header = read_exact_at(&*file, 0, HEADER_BYTES as usize);
+        if header.is_ok_and(|header| header == encode_header_of(id, COMPRESSED_VERSION)) {
+            return Self::open_compressed(id, path, file, length);
+        }
+
         let mut file_length = file.len().map_err(|error| DiskError::io(&path, error))?;
         if file_length > length {
             file.set_len(length).map_err(|error| DiskError::io(&path, error))?;
             file_length = length;
         }
 
-        let segment = Self::new(id, path, file, file_length, Vec::new());
+        let segment = Self::new(id, path, File::Plain(file), file_length, Vec::new());
         segment.check_header()?;
         Ok(segment)
+    }
+
+    fn open_compressed(id: u32, path: String, file: Arc<dyn DiskFile>, length: u64) -> Result<Arc<Self>, DiskError> {
+        let Some(file) = CompressedFile::open(file) else {
+            return Err(DiskError::corrupt(
+                path,
+                HEADER_BYTES.into(),
+                "a compressed segment whose two directories are broken",
+            ));
+        };
+        if file.segment_bytes() != length {
+            let what = format!("a compressed segment of {} bytes, expected {length}", file.segment_bytes());
+            return Err(DiskError::corrupt(path, HEADER_BYTES.into(), what));
+        }
+
+        let written = file.len().map_err(|error| DiskError::io(&path, error))?;
+        Ok(Self::new(id, path, File::Compressed(Arc::new(file)), written, Vec::new()))
     }
 
     fn check_header(&self) -> Result<(), DiskError> {
@@ -194,8 +169,8 @@ impl Segment {
         if header[..4] != MAGIC || crc32c::crc32c(&header[..12]) != u32_at(&header, 12) {
             return Err(self.corrupt(0, "a segment header that is broken"));
         }
-        if found != FORMAT_VERSION {
-            return Err(DiskError::Version { path: self.path.clone(), found, supported: FORMAT_VERSION });
+        if !(FORMAT_VERSION..=COMPRESSED_VERSION).contains(&found) {
+            return Err(DiskError::Version { path: self.path.clone(), found, supported: COMPRESSED_VERSION });
         }
         if u32_at(&header, 8) != self.id {
             return Err(self.corrupt(8, format!("segment {}, expected {}", u32_at(&header, 8), self.id)));
@@ -209,6 +184,42 @@ impl Segment {
 
     pub(crate) fn path(&self) -> &str {
         &self.path
+    }
+
+    fn file(&self) -> Arc<dyn DiskFile> {
+        match &*self.file.read() {
+            File::Plain(file) => file.clone(),
+            File::Compressed(file) => file.clone(),
+        }
+    }
+
+    /// Returns the file if it is compressed.
+    pub(super) fn compressed(&self) -> Option<Arc<CompressedFile>> {
+        match &*self.file.read() {
+            File::Plain(_) => None,
+            File::Compressed(file) => Some(file.clone()),
+        }
+    }
+
+    /// Reads from a compressed copy from now on. Reads in progress finish with the plain file.
+    pub(super) fn use_compressed(&self, copy: CompressedFile) {
+        let plain = mem::replace(&mut *self.file.write(), File::Compressed(Arc::new(copy)));
+        drop(plain);
+    }
+
+    /// Restores the two directories of a compressed file from memory, if they are broken.
+    pub(crate) fn repair_directories(&self) -> Result<(), DiskError> {
+        self.compressed().map_or(Ok(()), |file| file.write_ends(self.id).map_err(|error| self.io(error)))
+    }
+
+    /// Returns by how much the file is smaller than the segment.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        self.compressed().map_or(0, |file| file.segment_bytes().saturating_sub(file.file_bytes()))
+    }
+
+    /// Appends the segment's [`Span`] to `out`.
+    pub(super) fn encode_span(&self, out: &mut Vec<u8>) {
+        self.state.lock().span.encode(out);
     }
 
     /// Returns what is known about damage to the file.
@@ -282,7 +293,7 @@ impl Segment {
 
     /// Advises the operating system that the first `length` bytes will be read soon.
     pub(crate) fn will_read(&self, length: u64) {
-        self.file.will_read(0, length);
+        self.file().will_read(0, length);
     }
 
     /// Reads `length` bytes at `offset`, from the file or from memory.
@@ -337,7 +348,7 @@ impl Segment {
         let mut done = 0;
         while done < target.len() {
             let position = offset + done as u64;
-            match self.file.read_at(&mut target[done..], position) {
+            match self.file().read_at(&mut target[done..], position) {
                 Ok(0) => return Err(self.corrupt(position, "the end of the file, expected more bytes")),
                 Ok(count) => done += count,
                 // A bad block is treated like any other broken record. It does not imply that writes to other blocks
@@ -395,7 +406,7 @@ impl Segment {
 
         // The lock is not held during the write. Readers find the bytes in `frozen` meanwhile.
         let offset = self.written.load(Ordering::Acquire);
-        self.file.write_at(&data, offset).map_err(|error| self.io(error))?;
+        self.file().write_at(&data, offset).map_err(|error| self.io(error))?;
 
         let mut state = self.state.lock();
         state.frozen = Arc::default();
@@ -412,14 +423,14 @@ impl Segment {
     pub(crate) fn seal(&self, footer: &[u8]) -> Result<(), DiskError> {
         self.flush()?;
         let offset = self.written.load(Ordering::Acquire);
-        self.file.write_at(footer, offset).map_err(|error| self.io(error))?;
+        self.file().write_at(footer, offset).map_err(|error| self.io(error))?;
         self.set_sealed(offset + footer.len() as u64);
         Ok(())
     }
 
     /// Overwrites a broken footer with a rebuilt one, and syncs the file.
     pub(crate) fn repair_footer(&self, footer: &[u8], offset: u32) -> Result<(), DiskError> {
-        self.file.write_at(footer, offset.into()).map_err(|error| self.io(error))?;
+        self.file().write_at(footer, offset.into()).map_err(|error| self.io(error))?;
         self.sync()?;
         self.written.store(u64::from(offset) + footer.len() as u64, Ordering::Release);
         Ok(())
@@ -430,7 +441,7 @@ impl Segment {
         state.is_sealed = true;
         state.contents.seal();
         state.buffer = Vec::new();
-        state.span.marks.shrink_to_fit();
+        state.span.shrink_to_fit();
         self.written.store(length, Ordering::Release);
     }
 
@@ -448,7 +459,7 @@ impl Segment {
     /// Syncs the file. Bytes that are still buffered are not included.
     pub(crate) fn sync(&self) -> Result<(), DiskError> {
         let was_sealed = self.state.lock().is_sealed;
-        self.file.sync().map_err(|error| self.io(error))?;
+        self.file().sync().map_err(|error| self.io(error))?;
         self.state.lock().is_durable = was_sealed;
         Ok(())
     }

@@ -16,6 +16,8 @@ pub(super) struct Sizes {
     pub(super) retired_bytes: u64,
     /// Bytes of the dead records in the sealed segments and the active segment.
     pub(super) dead_bytes: u64,
+    /// The part of `file_bytes` that compression saves.
+    pub(super) saved_bytes: u64,
 }
 
 impl RevLog {
@@ -27,7 +29,9 @@ impl RevLog {
                 retired.segment.length();
         }
 
+        let files = self.sealed.iter().chain(self.retired.iter().map(|retired| &retired.segment));
         self.sizes = Sizes {
+            saved_bytes: files.map(|segment| segment.saved_bytes()).sum(),
             record_bytes: self.sealed.iter().map(|segment| segment.record_bytes()).sum(),
             file_bytes: self.sealed.iter().map(|segment| segment.length()).sum::<u64>() + retired_bytes + free_bytes,
             retired_bytes,

@@ -560,11 +560,11 @@ fn a_later_format_is_told_from_a_broken_file() {
     let (harness, references) = damaged_harness();
     let path = &harness.segment_paths()[0];
     let mut contents = harness.disk.contents(path).unwrap();
-    contents[4..8].copy_from_slice(&2_u32.to_le_bytes());
+    contents[4..8].copy_from_slice(&3_u32.to_le_bytes());
     let checksum = crc32c::crc32c(&contents[..12]);
     contents[12..16].copy_from_slice(&checksum.to_le_bytes());
     let outcome = open_damaged(&harness, &references, path, &contents);
-    assert!(matches!(outcome, Err(DiskError::Version { found: 2, supported: 1, .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(DiskError::Version { found: 3, supported: 2, .. })), "{outcome:?}");
 }
 
 #[test]

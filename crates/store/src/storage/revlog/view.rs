@@ -3,6 +3,7 @@
 //! The writer creates a new view whenever the list changes. Segments that a rewrite has replaced are not part of the
 //! order, but remain readable by location until they are deleted.
 
+use super::payloads::{Checksums, Payloads};
 use super::record::{Location, Record};
 use super::records::Records;
 use super::segment::{Segment, segment_path};
@@ -54,6 +55,11 @@ impl SegmentSet {
     /// included.
     pub fn scan(self: &Arc<Self>, from: i64) -> Records {
         Records::from_revision(&self.ordered, from)
+    }
+
+    /// Returns the checksums of the payloads of all records, in order.
+    pub(crate) fn payloads(&self, checksums: Checksums) -> Payloads {
+        Payloads::new(&self.ordered, checksums)
     }
 
     /// Returns the folder of the segment files.

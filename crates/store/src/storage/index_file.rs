@@ -1,0 +1,155 @@
+//! A copy of the key index on disk, which spares a start from inserting every version of the log one by one.
+//!
+//! The file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a
+//! cache: if it is missing or broken, or if a compaction has changed a covered segment, the start builds the index from
+//! the footers instead. So no failure here is an error.
+//!
+//! ```text
+//! "QKEY" | version u32 | frames: length u32 | crc32c u32 (of all payloads so far) | payload
+//! ```
+//! The first frame describes the covered segments, the following ones hold the index, and the last one is empty.
+
+use crate::kv::encode::u32_at;
+use crate::storage::disk::{Disk, DiskFile, read_exact_at};
+use crate::storage::key_index::{Export, Import, KeyIndex};
+use crate::storage::revlog::{Coverage, Fingerprint, Opening, RevLog};
+use quorate_proto::quoratepb::SegmentRef;
+use std::io;
+use std::sync::Arc;
+
+const NAME: &str = "INDEX";
+const UNFINISHED_NAME: &str = "INDEX.new";
+const HEADER: [u8; 8] = *b"QKEY\x01\0\0\0";
+const FRAME_HEAD_BYTES: usize = 8;
+/// A frame is written when it has this many bytes.
+const FRAME_BYTES: usize = 256 << 10;
+/// Exporting a leaf uses this many bytes of a step's budget, in addition to the bytes that it yields.
+const LEAF_COST_BYTES: usize = 4 << 10;
+
+/// An index file that is being written. The index must not be pruned or relocated until the last step.
+pub(crate) struct IndexWriter {
+    disk: Arc<dyn Disk>,
+    folder: String,
+    file: Arc<dyn DiskFile>,
+    pub(crate) coverage: Coverage,
+    export: Export,
+    /// The next frame, beginning with room for its head.
+    frame: Vec<u8>,
+    written: u64,
+    checksum: u32,
+}
+
+impl IndexWriter {
+    /// Begins a file that covers all sealed segments. Every version that is not in the index must be marked dead.
+    pub(crate) fn begin(disk: Arc<dyn Disk>, folder: String, log: &RevLog) -> io::Result<Self> {
+        let file = disk.create(&format!("{folder}/{UNFINISHED_NAME}"))?;
+        file.write_at(&HEADER, 0)?;
+
+        let mut frame = vec![0; FRAME_HEAD_BYTES];
+        let coverage = log.describe_sealed(&mut frame);
+        let written = HEADER.len() as u64;
+        let mut writer = Self { disk, folder, file, coverage, export: Export::new(), frame, written, checksum: 0 };
+        writer.write_frame().map(|()| writer)
+    }
+
+    /// Does about `bytes_max` bytes of work. Returns whether there is more to do.
+    pub(crate) fn step(&mut self, index: &KeyIndex, bytes_max: usize) -> io::Result<bool> {
+        let mut budget = bytes_max.max(1);
+        while budget > 0 {
+            let before = self.frame.len();
+            let has_more = self.export.step(index, |version| self.coverage.includes(version.location), &mut self.frame);
+            budget = budget.saturating_sub(LEAF_COST_BYTES + self.frame.len() - before);
+
+            if self.frame.len() >= FRAME_BYTES || (!has_more && self.frame.len() > FRAME_HEAD_BYTES) {
+                self.write_frame()?;
+            }
+            if !has_more {
+                return self.write_frame().map(|()| false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn write_frame(&mut self) -> io::Result<()> {
+        let (head, payload) = self.frame.split_at_mut(FRAME_HEAD_BYTES);
+        self.checksum = crc32c::crc32c_append(self.checksum, payload);
+        head[..4].copy_from_slice(&u32::try_from(payload.len()).map_err(io::Error::other)?.to_le_bytes());
+        head[4..].copy_from_slice(&self.checksum.to_le_bytes());
+
+        self.file.write_at(&self.frame, self.written)?;
+        self.written += self.frame.len() as u64;
+        self.frame.truncate(FRAME_HEAD_BYTES);
+        Ok(())
+    }
+
+    /// Syncs the finished file and replaces the previous one. The new file is of use only with a checkpoint that lists
+    /// all covered segments, so the caller first makes such a checkpoint durable.
+    pub(crate) fn publish(self) {
+        let Self { disk, folder, file, .. } = self;
+        let rename = || disk.rename(&format!("{folder}/{UNFINISHED_NAME}"), &format!("{folder}/{NAME}"));
+        if file.sync().and_then(|()| rename()).is_err() {
+            remove_unfinished(&*disk, &folder);
+        }
+    }
+}
+
+/// Removes a file that was never published. If that fails, the next file takes its place.
+pub(crate) fn remove_unfinished(disk: &dyn Disk, folder: &str) {
+    let _ = disk.remove(&format!("{folder}/{UNFINISHED_NAME}"));
+}
+
+/// The contents of a valid index file.
+pub(crate) struct Saved {
+    pub(crate) index: KeyIndex,
+    /// The fingerprints of the covered segments.
+    pub(crate) covered: Vec<Fingerprint>,
+}
+
+/// Reads the index file, and opens the segments that it covers in `log`. Calls `leased` with each key that has a lease.
+/// Returns `None` if there is no valid file for `references`; the caller must then discard `log` and the leased keys.
+pub(crate) fn read(
+    disk: &dyn Disk,
+    folder: &str,
+    references: &[SegmentRef],
+    log: &mut Opening,
+    leased: &mut dyn FnMut(&[u8], i64),
+) -> Option<Saved> {
+    let file = disk.open(&format!("{folder}/{NAME}")).ok()?;
+    if read_exact_at(&*file, 0, HEADER.len()).ok()? != HEADER {
+        return None;
+    }
+    let length = file.len().ok()?;
+    let mut frames = Frames { file, length, position: HEADER.len() as u64, checksum: 0, payload: Vec::new() };
+    let covered = log.open_described(frames.next()?, references)?;
+
+    let mut import = Import::new(length);
+    loop {
+        match frames.next()? {
+            [] => return Some(Saved { index: import.finish()?, covered }),
+            items => import.read(items, leased)?,
+        }
+    }
+}
+
+/// A cursor over the frames of a file.
+struct Frames {
+    file: Arc<dyn DiskFile>,
+    length: u64,
+    position: u64,
+    checksum: u32,
+    payload: Vec<u8>,
+}
+
+impl Frames {
+    /// Returns the payload of the next frame, or `None` if it is missing or broken.
+    fn next(&mut self) -> Option<&[u8]> {
+        let head = read_exact_at(&*self.file, self.position, FRAME_HEAD_BYTES).ok()?;
+        let (start, length) = (self.position + FRAME_HEAD_BYTES as u64, u32_at(&head, 0));
+        self.position = Some(start + u64::from(length)).filter(|&end| end <= self.length)?;
+
+        self.payload.resize(length as usize, 0);
+        self.file.read_at(&mut self.payload, start).ok()?;
+        self.checksum = crc32c::crc32c_append(self.checksum, &self.payload);
+        (self.checksum == u32_at(&head, 4)).then_some(&self.payload)
+    }
+}

@@ -1,0 +1,207 @@
+//! Reads a compressed segment file as if it were the plain one.
+//!
+//! Offsets, lengths and checksums everywhere else are those of the plain segment. So the key index, checkpoints,
+//! snapshots and the quota are the same whether or not a member has compressed a file.
+//!
+//! Each value is compressed by itself, so a read decompresses nothing else and damage costs one value. A value that
+//! cannot be decompressed reads as zeros. The checksum of its record then fails, and the record is repaired like any
+//! other. The directory is needed for every record, so the file has it at both ends.
+//!
+//! ```text
+//! header | directory | stored bytes | crc32c u32 of each payload | crc32c u32 of these | directory | its length u32
+//! ```
+
+use super::directory::{Directory, HEAD_BYTES};
+use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
+use crate::kv::encode::u32_at;
+use crate::storage::disk::{DiskFile, read_exact_at};
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use zstd_safe::DCtx;
+
+thread_local! {
+    /// The decompressor's working memory, which takes longer to allocate than a small value takes to read.
+    static DECOMPRESSOR: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
+/// An open compressed file.
+pub(super) struct CompressedFile {
+    file: Arc<dyn DiskFile>,
+    directory: Directory,
+}
+
+impl CompressedFile {
+    pub(super) fn new(file: Arc<dyn DiskFile>, directory: Directory) -> Self {
+        Self { file, directory }
+    }
+
+    /// Reads one of the two directories. Returns `None` if neither is intact.
+    pub(super) fn open(file: Arc<dyn DiskFile>) -> Option<Self> {
+        let length = file.len().ok()?;
+        let read = |offset: u64, bytes: u32| {
+            let is_within = offset + u64::from(bytes) <= length;
+            Directory::decode(&is_within.then(|| read_exact_at(&*file, offset, bytes as usize))?.ok()?)
+        };
+        let first = || {
+            let head = read_exact_at(&*file, HEADER_BYTES.into(), HEAD_BYTES).ok()?;
+            read(HEADER_BYTES.into(), Directory::announced_bytes(&head))
+        };
+        let last = || {
+            let end = length.checked_sub(4)?;
+            let bytes = u32_at(&read_exact_at(&*file, end, 4).ok()?, 0);
+            read(end.checked_sub(bytes.into())?, bytes)
+        };
+
+        let directory = first().or_else(last)?;
+        Some(Self { file, directory })
+    }
+
+    /// Returns the length of the segment before compression.
+    pub(super) fn segment_bytes(&self) -> u64 {
+        self.directory.segment_bytes.into()
+    }
+
+    /// Returns the position in the file of the segment's byte at `offset`, which must not lie inside a frame.
+    fn position(&self, offset: u32) -> u64 {
+        u64::from(HEADER_BYTES)
+            + u64::from(self.directory.encoded_bytes)
+            + u64::from(self.directory.stored_offset(offset))
+    }
+
+    /// Returns the position and the length of the list of checksums, including its own checksum.
+    fn checksums_place(&self) -> (u64, u64) {
+        (self.position(self.directory.segment_bytes), 4 * (u64::from(self.directory.records) + 1))
+    }
+
+    /// Returns the length of the whole file.
+    pub(super) fn file_bytes(&self) -> u64 {
+        let (position, bytes) = self.checksums_place();
+        position + bytes + u64::from(self.directory.encoded_bytes) + 4
+    }
+
+    /// Writes the CRC-32C of each record's payload.
+    pub(super) fn write_checksums(&self, checksums: &[u32]) -> io::Result<()> {
+        let mut bytes: Vec<u8> = checksums.iter().flat_map(|checksum| checksum.to_le_bytes()).collect();
+        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        self.file.write_at(&bytes, self.checksums_place().0)
+    }
+
+    /// Reads the CRC-32C of each record's payload. Returns `None` if the list is broken.
+    pub(super) fn read_checksums(&self) -> Option<Vec<u32>> {
+        let (position, length) = self.checksums_place();
+        if position + length > self.file.len().ok()? {
+            return None;
+        }
+
+        let bytes = read_exact_at(&*self.file, position, length as usize).ok()?;
+        let (list, checksum) = bytes.split_last_chunk()?;
+        let is_intact = crc32c::crc32c(list) == u32::from_le_bytes(*checksum);
+        is_intact.then(|| list.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
+    }
+
+    /// Returns the position and the right bytes of each end of the file that does not have them.
+    pub(super) fn wrong_ends(&self, id: u32) -> Vec<(u64, Vec<u8>)> {
+        let directory = self.directory.encode();
+        let first = [&encode_header_of(id, COMPRESSED_VERSION)[..], &directory].concat();
+        let last = [&directory[..], &self.directory.encoded_bytes.to_le_bytes()].concat();
+
+        let mut ends = vec![(0, first), (self.file_bytes() - last.len() as u64, last)];
+        ends.retain(|(position, right)| {
+            !read_exact_at(&*self.file, *position, right.len()).is_ok_and(|read| read == *right)
+        });
+        ends
+    }
+
+    /// Writes and syncs the header and the directories where the file does not have them.
+    pub(super) fn write_ends(&self, id: u32) -> io::Result<()> {
+        let ends = self.wrong_ends(id);
+        if ends.is_empty() {
+            return Ok(());
+        }
+        ends.iter().try_for_each(|(position, bytes)| self.file.write_at(bytes, *position))?;
+        self.file.sync()
+    }
+
+    /// Fills `target` with the segment's bytes from `start` on. Neither end of the range may lie inside a frame.
+    fn read_whole_frames(&self, target: &mut [u8], start: u32) -> io::Result<()> {
+        let end = start + target.len() as u32;
+        let position = self.position(start);
+        // Where the file was cut off, the bytes stay zeros.
+        let mut stored = vec![0; (self.position(end) - position) as usize];
+        self.file.read_at(&mut stored, position)?;
+
+        let Directory { frames, dictionary, .. } = &self.directory;
+        let stored_start = self.directory.stored_offset(start);
+        let (mut read, mut filled) = (0, 0);
+        let following = &frames[frames.partition_point(|frame| frame.end <= start)..];
+        for frame in following.iter().take_while(|frame| frame.end <= end) {
+            let place = (frame.start - start) as usize..(frame.end - start) as usize;
+            let compressed = read + place.start - filled..(frame.stored_end - stored_start) as usize;
+            target[filled..place.start].copy_from_slice(&stored[read..compressed.start]);
+            (read, filled) = (compressed.end, place.end);
+            decompress(&stored[compressed], dictionary, &mut target[place]);
+        }
+        target[filled..].copy_from_slice(&stored[read..]);
+        Ok(())
+    }
+}
+
+/// Fills `target` with the contents of a frame, or with zeros if the frame is broken.
+fn decompress(frame: &[u8], dictionary: &[u8], target: &mut [u8]) {
+    let length = DECOMPRESSOR.with_borrow_mut(|context| context.decompress_using_dict(target, frame, dictionary));
+    if length != Ok(target.len()) {
+        target.fill(0);
+    }
+}
+
+impl DiskFile for CompressedFile {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        let start = offset.min(self.segment_bytes()) as u32;
+        let end = offset.saturating_add(buffer.len() as u64).min(self.segment_bytes()) as u32;
+        let buffer = &mut buffer[..(end - start) as usize];
+
+        // Widen the range to whole frames. The range of a record needs no widening, and so no copy.
+        let frames = &self.directory.frames;
+        let around = |offset: u32| {
+            frames.get(frames.partition_point(|frame| frame.end <= offset)).filter(|frame| frame.start < offset)
+        };
+        let (first, last) =
+            (around(start).map_or(start, |frame| frame.start), around(end).map_or(end, |frame| frame.end));
+        if (first, last) == (start, end) {
+            self.read_whole_frames(buffer, start)?;
+        } else {
+            let mut wide = vec![0; (last - first) as usize];
+            self.read_whole_frames(&mut wide, first)?;
+            buffer.copy_from_slice(&wide[(start - first) as usize..(end - first) as usize]);
+        }
+        Ok(buffer.len())
+    }
+
+    fn will_read(&self, _offset: u64, _length: u64) {
+        self.file.will_read(0, self.file_bytes());
+    }
+
+    /// Only the bytes after the last frame can be written, which is enough to repair the footer.
+    fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        let frames_end = self.directory.frames.last().map_or(0, |frame| frame.end);
+        if offset < frames_end.into() || offset + data.len() as u64 > self.segment_bytes() {
+            return Err(io::Error::other("the records of a compressed segment cannot be written"));
+        }
+        self.file.write_at(data, self.position(offset as u32))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file.sync()
+    }
+
+    fn set_len(&self, _length: u64) -> io::Result<()> {
+        Err(io::Error::other("a compressed segment cannot be cut"))
+    }
+
+    /// A file that was cut off stands for a segment that is shorter by at least as much.
+    fn len(&self) -> io::Result<u64> {
+        let missing = self.position(self.directory.segment_bytes).saturating_sub(self.file.len()?);
+        Ok(self.segment_bytes().saturating_sub(missing))
+    }
+}

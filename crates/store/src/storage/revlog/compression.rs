@@ -1,0 +1,84 @@
+//! Decides which segment is compressed next, and puts the compressed copy in the place of its file.
+//!
+//! The copy takes the file's name by a rename. Both files are durable and read alike, so a crash may leave either one,
+//! and no checkpoint has to know. A segment is compressed only after a durable checkpoint lists it as sealed, because a
+//! start cuts a segment back to its listed length, and a compressed file cannot be cut.
+//!
+//! Compression is optional. After any failure the plain file stays in use, and the next start tries again.
+
+use super::compressor::{Compressed, Compression, copy_path};
+use super::log::RevLog;
+use crate::error::DiskError;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+/// The ids of the sealed segments that have not been considered for compression, except those that await a sync.
+#[derive(Default)]
+pub(super) struct Uncompressed {
+    /// The segments that the checkpoint in progress lists as sealed for the first time.
+    pub(super) syncing: Vec<u32>,
+    /// The segments that a durable checkpoint lists as sealed.
+    pub(super) ready: VecDeque<u32>,
+    is_under_way: bool,
+}
+
+impl RevLog {
+    /// Returns the task to compress the next segment. Returns `None` if no segment is ready, or if the caller has not
+    /// yet passed the result of the previous task to [`Self::end_compression`].
+    pub fn begin_compression(&mut self) -> Option<Compression> {
+        while !self.uncompressed.is_under_way && !self.has_failed() {
+            let id = self.uncompressed.ready.pop_front()?;
+            // A segment that is damaged or mostly dead will be rewritten, and its successor gets a turn then.
+            let found = self.sealed.iter().find(|segment| segment.id() == id);
+            if let Some(segment) =
+                found.filter(|segment| !segment.condition().is_suspect() && !self.is_wasteful(segment))
+            {
+                self.uncompressed.is_under_way = true;
+                return Some(Compression { disk: self.disk.clone(), segment: segment.clone() });
+            }
+        }
+        None
+    }
+
+    /// Replaces a segment's file with its compressed copy. An error is only to be logged: the log remains usable.
+    pub fn end_compression(&mut self, compressed: Compressed) -> Result<(), DiskError> {
+        let Compressed { segment, copy } = compressed;
+        self.uncompressed.is_under_way = false;
+        let path = copy_path(&segment);
+
+        // A rewrite or a snapshot may have replaced the segment in the meantime.
+        let is_in_use = self.sealed.iter().any(|sealed| Arc::ptr_eq(sealed, &segment)) && !self.has_failed();
+        let outcome = match copy {
+            Ok(Some(copy)) if is_in_use => match self.disk.rename(&path, segment.path()) {
+                Ok(()) => {
+                    segment.use_compressed(copy);
+                    self.measure();
+                    return Ok(());
+                }
+                Err(error) => Err(DiskError::io(&path, error)),
+            },
+            Err(error) if is_in_use => Err(error),
+            _ => Ok(()),
+        };
+
+        // If the copy cannot be removed now, the next start removes it.
+        let _ = self.disk.remove(&path);
+        outcome
+    }
+
+    /// Returns whether sealed segments need a checkpoint before they can be compressed.
+    pub fn has_unsynced_segments(&self) -> bool {
+        !self.unsynced.is_empty()
+    }
+
+    /// Returns the number of sealed segments that wait for their turn, or are being compressed.
+    pub fn pending_compressions(&self) -> usize {
+        let Uncompressed { syncing, ready, is_under_way } = &self.uncompressed;
+        self.unsynced.len() + syncing.len() + ready.len() + usize::from(*is_under_way)
+    }
+
+    /// Returns by how much the files are smaller than [`Self::disk_bytes`] because they are compressed.
+    pub fn saved_bytes(&self) -> u64 {
+        self.sizes.saved_bytes
+    }
+}

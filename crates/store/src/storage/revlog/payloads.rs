@@ -1,0 +1,106 @@
+//! Yields the checksum of each record's payload in revision order, which is all that HashKV needs of a value.
+//!
+//! Every compaction hashes the whole history. Decompressing all values for that would take a minute for a store of tens
+//! of gigabytes, so a compressed file lists these checksums, and its footer has everything else.
+
+use super::footer::FooterCursor;
+use super::header::HEADER_BYTES;
+use super::load::{Footer, read_footer};
+use super::scan::Blocks;
+use super::segment::Segment;
+use crate::error::DiskError;
+use crate::kv::encode::key_of;
+use crate::kv::revision::Revision;
+use bytes::Bytes;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::vec::IntoIter;
+
+/// Where the checksums of compressed values come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checksums {
+    /// Every value is read, so damage is found.
+    Computed,
+    /// The list in the file is used if it is intact.
+    Listed,
+}
+
+/// A record with the checksum of its payload in place of the payload.
+pub(crate) struct Payload {
+    pub(crate) revision: Revision,
+    pub(crate) deletion: bool,
+    pub(crate) key: Bytes,
+    pub(crate) checksum: u32,
+    pub(crate) length: usize,
+    /// The bytes that were read to learn this.
+    pub(crate) read_bytes: usize,
+}
+
+/// An iterator over the records that existed when it was created, including dead ones.
+pub(crate) struct Payloads {
+    /// The segments that are not begun, each with the offset at which its records ended.
+    segments: VecDeque<(Arc<Segment>, u32)>,
+    current: Option<Source>,
+    checksums: Checksums,
+}
+
+enum Source {
+    Records(Blocks),
+    List { footer: Footer, cursor: FooterCursor, checksums: IntoIter<u32> },
+}
+
+impl Payloads {
+    pub(super) fn new(segments: &[Arc<Segment>], checksums: Checksums) -> Self {
+        let segments = segments.iter().map(|segment| (segment.clone(), segment.records_end())).collect();
+        Self { segments, current: None, checksums }
+    }
+}
+
+impl Iterator for Payloads {
+    type Item = Result<Payload, DiskError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(payload) = self.current.as_mut().and_then(Source::next) {
+                return Some(payload);
+            }
+            let (segment, end) = self.segments.pop_front()?;
+            let list = if self.checksums == Checksums::Listed { Source::list_of(&segment) } else { None };
+            self.current =
+                Some(list.unwrap_or_else(|| Source::Records(Blocks::new(segment, HEADER_BYTES, end.into()))));
+        }
+    }
+}
+
+impl Source {
+    /// Returns `None` unless the segment is compressed, and its list and footer are intact.
+    fn list_of(segment: &Segment) -> Option<Self> {
+        let checksums = segment.compressed()?.read_checksums()?;
+        let footer = read_footer(segment).ok()?.filter(|footer| footer.count as usize == checksums.len())?;
+        Some(Self::List { footer, cursor: FooterCursor::new(HEADER_BYTES), checksums: checksums.into_iter() })
+    }
+
+    fn next(&mut self) -> Option<Result<Payload, DiskError>> {
+        match self {
+            Self::Records(blocks) => Some(blocks.next()?.map(|record| Payload {
+                revision: record.parts.revision,
+                deletion: record.parts.deletion,
+                key: Bytes::copy_from_slice(key_of(record.payload())),
+                checksum: crc32c::crc32c(record.payload()),
+                length: record.payload().len(),
+                read_bytes: record.bytes.len(),
+            })),
+            Self::List { footer, cursor, checksums } => {
+                let (entry, checksum) = (cursor.next(&footer.entries)?, checksums.next()?);
+                Some(Ok(Payload {
+                    revision: entry.revision,
+                    deletion: entry.deletion,
+                    key: Bytes::copy_from_slice(entry.fields.key),
+                    checksum,
+                    length: entry.location(0).key_value_bytes(),
+                    read_bytes: entry.fields.key.len(),
+                }))
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! A store on a simulated disk, with the commands and comparisons that the tests share.
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, Member as Peer, PutRequest, RangeRequest,
+};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
+use quorate_store::error::{DiskError, Error};
+use quorate_store::mvcc::scrub::Scrubbed;
+use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_testing::{MemoryDisk, SeededRandom};
+
+pub(crate) const RAISE: Operation = Operation::FeatureLevelSet(FeatureLevelSet { level: 3 });
+pub(crate) const LEASES: [i64; 2] = [7, i64::MAX];
+
+pub(crate) struct Member {
+    pub(crate) disk: MemoryDisk,
+    pub(crate) store: Store,
+    segment_bytes: u32,
+}
+
+impl Member {
+    pub(crate) fn open(disk: MemoryDisk, segment_bytes: u32) -> Result<Self, DiskError> {
+        let config = StoreConfig { revlog: RevLogConfig { segment_bytes, buffer_bytes: 4_096 } };
+        let members = (1..=3).map(|id| Peer { id, ..Peer::default() }).collect();
+        let store = Store::open(disk.handle(), "store", config, Bootstrap { members, ..Bootstrap::default() })?;
+        Ok(Self { disk, store, segment_bytes })
+    }
+
+    /// Returns a new store that has applied the log and made a checkpoint.
+    pub(crate) fn with(log: &[Operation], segment_bytes: u32) -> Self {
+        let mut member = Self::open(MemoryDisk::new(), segment_bytes).unwrap();
+        member.follow(log).unwrap();
+        member.store.checkpoint().unwrap();
+        member
+    }
+
+    /// Opens a copy of the files as they are now.
+    pub(crate) fn copy(&self) -> Result<Self, DiskError> {
+        Self::open(self.disk.fork(), self.segment_bytes)
+    }
+
+    /// Applies the entries of the log that the store lacks.
+    pub(crate) fn follow(&mut self, log: &[Operation]) -> Result<(), DiskError> {
+        for (operation, index) in log.iter().zip(1..).skip(self.store.reader().applied_index() as usize) {
+            let commands = vec![Command { operation: Some(operation.clone()), ..Command::default() }];
+            self.store.apply_commands(index, 1, CommandBatch { commands }.encode_to_vec().into(), &|_| false)?;
+        }
+        Ok(())
+    }
+
+    /// Does all background work except compression.
+    pub(crate) fn maintain(&mut self) -> Result<(), DiskError> {
+        while self.store.maintain(5_000)? {}
+        self.store.checkpoint().map(drop)
+    }
+
+    pub(crate) fn compress(&mut self) -> Result<(), DiskError> {
+        while let Some(task) = self.store.begin_compression() {
+            self.store.end_compression(task.run())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether all records are intact.
+    pub(crate) fn scrub(&self) -> bool {
+        self.store.reader().scrub().step(u64::MAX).is_ok_and(|end| matches!(end, Scrubbed::Ended(_)))
+    }
+
+    pub(crate) fn keys_at(&self, revision: i64) -> Result<Vec<KeyValue>, Error> {
+        let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..RangeRequest::default() };
+        self.store.reader().range(&all)?.items.decode()
+    }
+
+    /// Returns the paths of the compressed segments.
+    pub(crate) fn compressed(&self) -> Vec<String> {
+        let is_compressed =
+            |path: &String| path.ends_with(".seg") && self.disk.contents(path).unwrap().starts_with(b"QSEG\x02");
+        self.disk.paths().into_iter().filter(is_compressed).collect()
+    }
+
+    /// Asserts that both stores give the same answers.
+    pub(crate) fn assert_same(&self, other: &Self, what: &str) {
+        let (own, others) = (self.store.reader(), other.store.reader());
+        let (oldest, newest) = (others.compact_revision().max(1), others.revision());
+        for revision in [oldest, oldest.midpoint(newest), newest] {
+            assert!(self.keys_at(revision).unwrap() == other.keys_at(revision).unwrap(), "{what}: at {revision}");
+        }
+        assert_eq!(own.hash_kv(0), others.hash_kv(0), "{what}");
+        assert_eq!(LEASES.map(|id| own.lease_keys(id)), LEASES.map(|id| others.lease_keys(id)), "{what}");
+    }
+}
+
+pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>, lease: i64) -> Operation {
+    Operation::Put(PutRequest { key: key.into(), value: value.into(), lease, ..PutRequest::default() })
+}
+
+pub(crate) fn compact(revision: i64) -> Operation {
+    Operation::Compact(CompactionRequest { revision, physical: false })
+}
+
+pub(crate) fn noise(random: &mut SeededRandom, bytes: u64) -> Vec<u8> {
+    (0..bytes.div_ceil(8)).flat_map(|_| random.next_u64().to_le_bytes()).take(bytes as usize).collect()
+}
+
+/// Returns a value that shrinks to about a fifth.
+pub(crate) fn text(random: &mut SeededRandom, bytes: u64) -> Vec<u8> {
+    let lines = (0..bytes / 30 + 1)
+        .flat_map(|_| format!("a line of text with the number {}\n", random.below(900)).into_bytes());
+    lines.take(bytes as usize).collect()
+}
+
+/// Returns a log that raises the feature level, and then has puts of all kinds of values, deletions and leases.
+pub(crate) fn history(seed: u64, changes: usize, value_bytes_max: u64) -> Vec<Operation> {
+    let mut random = SeededRandom::new(seed);
+    let mut log = vec![RAISE];
+    log.extend(LEASES.map(|id| Operation::LeaseGrant(LeaseGrantRequest { id, ttl: 60 })));
+    for _ in 0..changes {
+        let (key, bytes) = (format!("key/{:03}", random.below(150)), random.below(value_bytes_max));
+        log.push(match random.below(10) {
+            0 => Operation::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() }),
+            1 => put(key, noise(&mut random, bytes), 0),
+            2 => put(key, text(&mut random, bytes), LEASES[random.below(2) as usize]),
+            _ => put(key, text(&mut random, bytes), 0),
+        });
+    }
+    log
+}
