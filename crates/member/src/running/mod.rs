@@ -125,7 +125,7 @@ impl RunningMember {
             Ok(Ok(true)) => self.peers.stop(),
             Ok(_) => die("a thread ended in disorder", &"see above"),
             Err(_) => {
-                tracing::warn!("the last checkpoint takes too long: the next start replays the log instead");
+                tracing::warn!("saving the store takes too long: nothing is lost, but the next start takes longer");
                 std::process::exit(0);
             }
         }

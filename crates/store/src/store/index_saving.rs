@@ -60,13 +60,17 @@ impl Store {
         true
     }
 
-    /// Saves the index at once, unless the store is small or the file is up to date.
+    /// Saves the index at once, unless the store is small or the file is up to date. The latest checkpoint must be
+    /// of the present state.
     pub(super) fn save_index(&mut self) {
         let is_large = self.core.state.read().index.versions() >= self.versions_worth_saving();
         if is_large && self.saving.covered != self.log.coverage().fingerprints {
             self.begin_saving();
         }
         while self.continue_saving(usize::MAX) {}
+        if let Some(written) = self.saving.written.take() {
+            written.publish();
+        }
     }
 
     fn versions_worth_saving(&self) -> u64 {

@@ -604,8 +604,11 @@ impl Store {
         if self.unfinished.is_some() {
             return Ok(());
         }
+
+        // The index comes last, because the process may end before a large one is written.
+        self.checkpoint()?;
         self.save_index();
-        self.checkpoint().map(drop)
+        Ok(())
     }
 }
 
