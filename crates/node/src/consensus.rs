@@ -11,6 +11,7 @@
 //!   durable.
 //! - A member that has accepted a snapshot does not campaign until the snapshot is durably installed.
 
+mod acks;
 mod convert;
 mod election;
 mod log;
@@ -18,6 +19,7 @@ mod membership;
 mod repeats;
 
 use crate::api::{CommittedEntry, HardState, Payload, SnapshotPoint};
+use acks::LatestAck;
 use bytes::Bytes;
 pub(crate) use convert::{MembersStep, check_entries};
 use convert::{
@@ -138,6 +140,7 @@ pub(crate) struct Consensus {
     raw: RawNode<MemoryLog>,
     election: Election,
     repeats: Repeats,
+    latest_ack: LatestAck,
     /// Number of read-index requests that followers have sent to this member.
     reads_forwarded: u64,
     id: u64,
@@ -195,6 +198,7 @@ impl Consensus {
                 start.hard_state.term,
             ),
             repeats: Repeats::default(),
+            latest_ack: LatestAck::default(),
             reads_forwarded: 0,
             id: start.id,
             members: start.members,
@@ -390,6 +394,9 @@ impl Consensus {
         let pause_ticks = self.raw.raft.election_timeout();
         round.messages.retain(|sent| classify(sent) != MessageClass::Append || self.repeats.allows(sent, pause_ticks));
         for message in ready.take_persisted_messages() {
+            if self.latest_ack.is_repeated_by(&message) {
+                continue;
+            }
             // Raft asks us to hold these messages until this round's log write is durable. Heartbeat replies and
             // read-index requests promise nothing about the disk, so we send those two kinds at once. Linearizable
             // reads then do not wait for an fsync.

@@ -1,5 +1,6 @@
 //! Tests of whole nodes in a model cluster, where the test controls every message, write and tick.
 
+mod acks;
 mod cluster;
 mod leases;
 mod rejoining;
