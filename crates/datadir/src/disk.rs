@@ -105,6 +105,11 @@ impl RealDisk {
     }
 }
 
+/// Returns the bytes that this process may still write to a folder's disk, if the system says.
+pub fn free_bytes(folder: &Path) -> Option<u64> {
+    rustix::fs::statvfs(folder).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 /// Creates a folder and those above it with the mode of data folders, each durable in its parent.
 pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
     if folder.as_os_str().is_empty() || folder.is_dir() {
@@ -206,6 +211,9 @@ impl Disk for RealDisk {
     }
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
         sync_folder(&self.path(folder), self.durability)
+    }
+    fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.root)
     }
 }
 

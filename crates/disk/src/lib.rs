@@ -38,6 +38,10 @@ pub trait Disk: Send + Sync {
     fn remove_folder(&self, folder: &str) -> io::Result<()>;
     /// Makes creations, renames and removals in a folder durable.
     fn sync_dir(&self, folder: &str) -> io::Result<()>;
+    /// Returns how many more bytes fit on the disk, if that is known.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// The prefix that an NFS client gives to the name of a file that was removed while it was open.

@@ -1,8 +1,8 @@
 //! Looking after this member's own data: hands what readers found broken to the store's owner, and reads everything in
 //! the background.
 //!
-//! Owns the pace of the scrub. Judges nothing: a record is broken when its checksum says so. Invariant: nothing is changed
-//! here; what follows from a finding is decided where the store is owned (`threads`).
+//! Owns the pace of the scrub. Judges nothing: a record is broken when its checksum says so. Invariant: no record is
+//! changed here; what follows from a finding is decided where the store is owned (`threads`).
 
 use crate::mailbox::Mailbox;
 use crate::tasks::ApplyTask;

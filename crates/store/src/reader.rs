@@ -59,7 +59,7 @@ pub struct StoreStats {
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
-    /// What compression leaves of `disk_bytes`.
+    /// What compression leaves of `disk_bytes`, plus the index file.
     pub file_bytes: u64,
     /// Number of sealed segments that compression has yet to look at.
     pub pending_compressions: u64,

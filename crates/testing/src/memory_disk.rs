@@ -59,6 +59,7 @@ struct State {
     has_failed: bool,
     /// Removed files keep a name while they are open.
     is_nfs: bool,
+    free_bytes: Option<u64>,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
     folders: BTreeSet<String>,
@@ -78,6 +79,7 @@ impl Default for State {
             reads_left: None,
             has_failed: false,
             is_nfs: false,
+            free_bytes: None,
             next_inode: 0,
             inodes: BTreeMap::new(),
             folders: BTreeSet::new(),
@@ -289,6 +291,11 @@ impl MemoryDisk {
     /// After this many further reads one fails, and everything after it fails too.
     pub fn halt_after_reads(&self, reads: u64) {
         self.state.lock().reads_left = Some(reads);
+    }
+
+    /// Sets the free space that the disk reports. Writes succeed regardless.
+    pub fn report_free_bytes(&self, bytes: u64) {
+        self.state.lock().free_bytes = Some(bytes);
     }
 
     /// No failure is planned any more; one that happened stays until the process ends.
@@ -518,6 +525,10 @@ impl MemoryDisk {
 }
 
 impl Disk for MemoryDisk {
+    fn free_bytes(&self) -> Option<u64> {
+        self.state.lock().free_bytes
+    }
+
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.alive()?;
         let folder = folder_of(path);

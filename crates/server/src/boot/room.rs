@@ -6,7 +6,7 @@
 
 use quorate_datadir::layout::{Folders, WAL_SEGMENT_BYTES};
 use quorate_net::beat;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{File, read_dir, remove_file};
 use std::io;
 use std::path::Path;
@@ -68,7 +68,7 @@ fn has_room_for(folder: &Path, log_folder: &Path, more: u64) -> bool {
 
 /// What is free for this process; a disk that does not say has enough.
 pub(super) fn free_bytes(folder: &Path) -> u64 {
-    statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    quorate_datadir::disk::free_bytes(folder).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 
 use crate::error::Error;
 use crate::mvcc::state::Core;
-use crate::storage::revlog::{RECORD_OVERHEAD, Records};
+use crate::storage::revlog::{RECORD_OVERHEAD, Records, repair_derived_parts};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
@@ -14,7 +14,7 @@ pub struct Scrub {
     core: Arc<Core>,
     scan: Records,
     installs: u64,
-    /// The ids of the segments whose directories have not been checked yet.
+    /// The ids of the segments whose footers and directories have not been checked yet.
     unchecked: Vec<u32>,
 }
 
@@ -35,26 +35,26 @@ impl Scrub {
         Self { core, scan: view.scan(0), installs, unchecked }
     }
 
-    /// Checks the directories of up to `count` more files. A compressed file needs one of its two directories at the
-    /// next start, so a broken one is written again while it is still in memory.
-    fn check_directories(&mut self, count: usize) {
+    /// Checks and repairs the footers and directories of up to `count` more files. A start that uses the index file reads
+    /// no footer, so nothing else may look at them for a long time.
+    fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // If the write fails, the other directory still serves, and the next scrub tries again.
-            let _ = view.segment(id).map(|segment| segment.repair_directories());
+            // If a broken record is in the way, the segment is now suspect. After a failed write, the next scrub tries again.
+            let _ = view.segment(id).map(repair_derived_parts);
         }
     }
 
     /// Reads and verifies about `bytes_max` more bytes. An error means that a record is damaged or unreadable. It ends
     /// the scan and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
-        self.check_directories(1);
+        self.check_files(1);
 
         let mut bytes = 0;
         while bytes < bytes_max {
             match self.scan.next() {
                 None => {
-                    self.check_directories(usize::MAX);
+                    self.check_files(usize::MAX);
                     return Ok(Scrubbed::Ended(bytes));
                 }
                 Some(Ok(record)) => bytes += (record.key_value.len() + record.author.len() + RECORD_OVERHEAD) as u64,

@@ -98,6 +98,11 @@ pub(crate) fn remove_unfinished(disk: &dyn Disk, folder: &str) {
     let _ = disk.remove(&format!("{folder}/{UNFINISHED_NAME}"));
 }
 
+/// Returns the size of the published file, whether or not it is valid.
+pub(crate) fn file_bytes(disk: &dyn Disk, folder: &str) -> u64 {
+    disk.open(&format!("{folder}/{NAME}")).and_then(|file| file.len()).unwrap_or(0)
+}
+
 /// The contents of a valid index file.
 pub(crate) struct Saved {
     pub(crate) index: KeyIndex,

@@ -8,7 +8,7 @@
 
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
-use crate::storage::index_file::IndexWriter;
+use crate::storage::index_file::{self, IndexWriter};
 use crate::storage::persist::replace_checkpoint;
 use crate::storage::revlog::Syncing;
 use crate::store::Store;
@@ -76,6 +76,7 @@ impl Store {
         let index = written?;
         self.log.release_files();
         self.home.remove_leftovers()?;
+        self.index_file_bytes = index_file::file_bytes(&*self.disk, &self.home.folder());
         Ok(index)
     }
 

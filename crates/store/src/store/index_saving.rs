@@ -8,12 +8,15 @@ use crate::meta::feature_level::FeatureLevel;
 use crate::storage::index_file::{IndexWriter, remove_unfinished};
 use crate::storage::revlog::Fingerprint;
 use crate::store::Store;
+use std::io;
 
 /// A running store saves after one in this many versions has changed.
 const CHANGED_PART: u64 = 8;
 /// A start reads the last segment anyway. An index file is worth its cost from as many versions on as a segment holds
 /// of records with this size: 65,536.
 const SMALL_RECORD_BYTES: u32 = 256;
+/// The size of the steps of a store that is being closed. The free space is checked between steps.
+const CLOSING_STEP_BYTES: usize = 1 << 20;
 
 /// The state of the index file.
 #[derive(Default)]
@@ -48,7 +51,10 @@ impl Store {
     /// Does one step of saving the index. Returns false if it is not being saved.
     pub(super) fn continue_saving(&mut self, bytes_max: usize) -> bool {
         let Some(mut writer) = self.saving.writing.take() else { return false };
-        let stepped = writer.step(&self.core.state.read().index, bytes_max);
+        let stepped = match self.log.has_spare_room() {
+            true => writer.step(&self.core.state.read().index, bytes_max),
+            false => Err(io::ErrorKind::StorageFull.into()),
+        };
         match stepped {
             Ok(true) => self.saving.writing = Some(writer),
             Ok(false) => {
@@ -67,7 +73,7 @@ impl Store {
         if is_large && self.saving.covered != self.log.coverage().fingerprints {
             self.begin_saving();
         }
-        while self.continue_saving(usize::MAX) {}
+        while self.continue_saving(CLOSING_STEP_BYTES) {}
         if let Some(written) = self.saving.written.take() {
             written.publish();
         }

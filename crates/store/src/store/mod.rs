@@ -29,6 +29,7 @@ use crate::reader::StoreReader;
 use crate::storage::damage::Damage;
 use crate::storage::disk::Disk;
 use crate::storage::export::Moment;
+use crate::storage::index_file;
 use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
 pub use crate::storage::persist::BuiltSnapshot;
@@ -117,6 +118,8 @@ pub struct Store {
     pub(crate) is_checkpoint_under_way: bool,
     compaction: Compaction,
     saving: IndexSaving,
+    /// The size of the index file, as of the latest checkpoint.
+    index_file_bytes: u64,
     unfinished: Option<Unfinished>,
 }
 
@@ -207,6 +210,7 @@ impl Store {
         });
         let hub = WatchHub::new(core.clone(), revision);
         let mut store = Self {
+            index_file_bytes: index_file::file_bytes(&*disk, &home.folder()),
             disk,
             config,
             home,
@@ -450,7 +454,9 @@ impl Store {
         let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
 
         counters.disk_bytes.store(self.log.disk_bytes() + beside_log, Relaxed);
-        counters.file_bytes.store(self.log.disk_bytes() - self.log.saved_bytes() + beside_log, Relaxed);
+        counters
+            .file_bytes
+            .store(self.log.disk_bytes() - self.log.saved_bytes() + self.index_file_bytes + beside_log, Relaxed);
         let pending = if self.may_compress() { self.log.pending_compressions() } else { 0 };
         counters.pending_compressions.store(pending as u64, Relaxed);
         counters.is_short.store(is_short, Relaxed);
@@ -499,7 +505,7 @@ impl Store {
         self.core.pruned_revision.store(state.compact_revision, Release);
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
-        self.saving = saving;
+        (self.saving, self.index_file_bytes) = (saving, 0);
         {
             // The pending repairs refer to the old store's files, so they are dropped together with the old state.
             let mut damage = self.core.damage.lock();

@@ -237,3 +237,21 @@ fn snapshots_share_segments_whichever_side_has_compressed_them() {
         assert!(receiver.compressed().len() > 8);
     }
 }
+
+#[test]
+fn a_sender_passes_on_no_broken_header() {
+    let log = history(7, 120, 3_000);
+    let sender = compressed_with(&log, SEGMENT_BYTES);
+    for path in sender.disk.paths().into_iter().filter(|path| path.ends_with(".seg")) {
+        let header = sender.disk.contents(&path).unwrap().windows(5).position(|bytes| bytes == b"QSEG\x01").unwrap();
+        sender.disk.flip_bit(&path, header + 1, 0);
+    }
+
+    let mut receiver = Member::with(&[], SEGMENT_BYTES);
+    let (mut source, mut sink) = (sender.store.snapshot().source().unwrap(), receiver.store.receive().unwrap());
+    while let Some(piece) = source.next().unwrap() {
+        sink.write(&piece).unwrap();
+    }
+    receiver.store.install(sink.finish().unwrap()).unwrap();
+    receiver.assert_same(&sender, "received");
+}

@@ -94,3 +94,24 @@ fn a_covered_segment_that_is_cut_off_is_noticed() {
     member.disk.overwrite(path, &member.disk.contents(path).unwrap()[..2_000]);
     assert!(member.copy().is_err_and(|error| error.to_string().contains(path)));
 }
+
+#[test]
+fn a_scrub_repairs_the_footer_that_a_start_did_not_read() {
+    let member = saved(&history(7, 300, 100));
+    let path = "store/00000001/0000000000000002.seg";
+    let contents = member.disk.contents(path).unwrap();
+    member.disk.flip_bit(path, contents.len() - 40, 0);
+
+    let restarted = member.copy().unwrap();
+    assert!(restarted.scrub() && restarted.disk.contents(path).unwrap() == contents);
+}
+
+#[test]
+fn the_file_counts_in_the_size_on_disk() {
+    let member = saved(&history(8, 300, 100));
+    for mut member in [member.copy().unwrap(), member] {
+        while member.store.maintain(5_000).unwrap() {}
+        let stats = member.store.reader().stats();
+        assert_eq!(stats.file_bytes - stats.disk_bytes, member.disk.contents(PATH).unwrap().len() as u64);
+    }
+}

@@ -39,6 +39,23 @@ fn a_crash_during_background_work_loses_nothing() {
     assert!(compressed > 1_000 && indexed > 200, "{compressed} compressed files, {indexed} index files");
 }
 
+#[test]
+fn optional_files_wait_while_the_disk_is_nearly_full() {
+    let mut member = Member::with(&history(1, 300, 2_000), 16 << 10);
+    let before = member.disk.paths();
+    member.disk.report_free_bytes(30 << 10);
+    member.maintain().unwrap();
+    member.compress().unwrap();
+    assert_eq!(member.disk.paths(), before);
+    assert!(member.compressed().is_empty());
+
+    member.disk.report_free_bytes(40 << 10);
+    member.compress().unwrap();
+    assert!(member.compressed().len() > 10);
+    member.store.close().unwrap();
+    assert!(member.disk.contents(index_file::PATH).is_some());
+}
+
 fn work(member: &mut Member, log: &[Operation], random: &mut SeededRandom) -> Result<(), DiskError> {
     let (mut checkpoint, mut written, mut compression, mut compressed) = (None, None, None, None);
     for _ in 0..400 {

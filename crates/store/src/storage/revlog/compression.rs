@@ -4,7 +4,8 @@
 //! and no checkpoint has to know. A segment is compressed only after a durable checkpoint lists it as sealed, because a
 //! start cuts a segment back to its listed length, and a compressed file cannot be cut.
 //!
-//! Compression is optional. After any failure the plain file stays in use, and the next start tries again.
+//! Compression is optional. It pauses while the disk is nearly full. After any failure the plain file stays in use, and
+//! the next start tries again.
 
 use super::compressor::{Compressed, Compression, copy_path};
 use super::log::RevLog;
@@ -26,8 +27,12 @@ impl RevLog {
     /// Returns the task to compress the next segment. Returns `None` if no segment is ready, or if the caller has not
     /// yet passed the result of the previous task to [`Self::end_compression`].
     pub fn begin_compression(&mut self) -> Option<Compression> {
-        while !self.uncompressed.is_under_way && !self.has_failed() {
-            let id = self.uncompressed.ready.pop_front()?;
+        let Uncompressed { ready, is_under_way, .. } = &self.uncompressed;
+        if ready.is_empty() || *is_under_way || self.has_failed() || !self.has_spare_room() {
+            return None;
+        }
+
+        while let Some(id) = self.uncompressed.ready.pop_front() {
             // A segment that is damaged or mostly dead will be rewritten, and its successor gets a turn then.
             let found = self.sealed.iter().find(|segment| segment.id() == id);
             if let Some(segment) =

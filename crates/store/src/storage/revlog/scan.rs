@@ -141,6 +141,16 @@ pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef)
     })
 }
 
+/// Writes the parts of a sealed segment's file again that are broken and follow from the rest: the footer, and the two
+/// directories of a compressed file.
+pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskError> {
+    let reference = segment.reference();
+    if reference.sealed && read_footer(segment)?.is_none() {
+        rebuild_footer(segment, &reference)?;
+    }
+    segment.compressed().map_or(Ok(()), |file| file.write_ends(reference.id).map_err(|error| segment.io(error)))
+}
+
 /// Returns whether a compressed file has lost one of its two directories.
 pub(crate) fn has_broken_directory(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
     let file =

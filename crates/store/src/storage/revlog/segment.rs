@@ -18,6 +18,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
+use std::iter;
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
@@ -164,7 +165,8 @@ impl Segment {
     }
 
     fn check_header(&self) -> Result<(), DiskError> {
-        let header = self.read(0, HEADER_BYTES as usize)?;
+        let mut header = [0; HEADER_BYTES as usize];
+        self.fill_as_it_is(&mut header, 0)?;
         let found = u32_at(&header, 4);
         if header[..4] != MAGIC || crc32c::crc32c(&header[..12]) != u32_at(&header, 12) {
             return Err(self.corrupt(0, "a segment header that is broken"));
@@ -207,11 +209,6 @@ impl Segment {
         drop(plain);
     }
 
-    /// Restores the two directories of a compressed file from memory, if they are broken.
-    pub(crate) fn repair_directories(&self) -> Result<(), DiskError> {
-        self.compressed().map_or(Ok(()), |file| file.write_ends(self.id).map_err(|error| self.io(error)))
-    }
-
     /// Returns by how much the file is smaller than the segment.
     pub(super) fn saved_bytes(&self) -> u64 {
         self.compressed().map_or(0, |file| file.segment_bytes().saturating_sub(file.file_bytes()))
@@ -242,7 +239,7 @@ impl Segment {
         DiskError::corrupt(&self.path, offset, what)
     }
 
-    fn io(&self, error: io::Error) -> DiskError {
+    pub(super) fn io(&self, error: io::Error) -> DiskError {
         DiskError::io(&self.path, error)
     }
 
@@ -337,10 +334,16 @@ impl Segment {
     /// Fills `target` from the file, substituting the repaired records that other members have supplied.
     fn fill_from_file(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
         if self.condition.is_patched() {
-            self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))
+            self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))?;
         } else {
-            self.fill_as_it_is(target, offset)
+            self.fill_as_it_is(target, offset)?;
         }
+
+        // No reader verifies the header, and a member that received a broken one would refuse the whole snapshot.
+        if offset < HEADER_BYTES.into() {
+            iter::zip(target, &encode_header(self.id)[offset as usize..]).for_each(|(byte, right)| *byte = *right);
+        }
+        Ok(())
     }
 
     /// Fills `target` with the raw bytes of the file, without substituting repaired records.
