@@ -71,6 +71,18 @@ func TestEagerProgress(t *testing.T) {
 		open(t, NewSide(members[0]), notified(7, 0)).awaitEagerProgress(NewSide(members[1]), 7)
 	})
 
+	t.Run("leaves the clients of a proxy alone", func(t *testing.T) {
+		t.Parallel()
+		member := Single(t, Programs(t).Server)
+		direct, proxied := NewSide(member), NewSide(member.StartProxy())
+		served, unserved := open(t, direct, notified(7, 0)), open(t, proxied, notified(7, 0))
+		unserved.requestRapidly()
+		served.awaitEagerProgress(direct, 7)
+		if others := unserved.requestRapidly(); len(others) > 0 {
+			t.Errorf("the proxy passed on %v", others)
+		}
+	})
+
 	t.Run("leaves other streams alone", func(t *testing.T) {
 		t.Parallel()
 		s := NewSide(Single(t, Programs(t).Server))

@@ -138,7 +138,8 @@ impl Client {
         });
     }
 
-    fn library(&self) -> &str {
+    /// Returns the `User-Agent` of the connection's first request.
+    pub(crate) fn library(&self) -> &str {
         self.library.get().map_or("", |library| library)
     }
 

@@ -8,6 +8,9 @@
 //! A timer triggers the notifications, because reads cannot: the client spreads its reads over all members, and most
 //! of them never reach the member that serves the watch.
 //!
+//! Only clients of Go's gRPC library get notifications, as the API server is one. A proxy would otherwise pass them to all
+//! clients that share a watch, and the proxy of release 0.2.0 can pass on progress that is older than a client's events.
+//!
 //! The hub alone decides which revision a stream has reached. This module only makes further requests to it. Their
 //! results carry the id of each watcher, like the periodic notifications of `progress_notify`, whose rate the API leaves
 //! to the server. So a client cannot mistake one for the reply to its own request.
@@ -48,6 +51,7 @@ pub(super) enum Recipients {
 /// The state of one watch stream.
 #[derive(Default)]
 pub(super) struct EagerProgress {
+    is_go_client: bool,
     /// Ids of the watchers that asked for `progress_notify`.
     subscribers: BTreeSet<i64>,
     /// Time of the client's latest progress request.
@@ -65,6 +69,11 @@ pub(super) struct EagerProgress {
 }
 
 impl EagerProgress {
+    /// Creates the state of a stream whose client names itself with this `User-Agent`.
+    pub(super) fn new(user_agent: &str) -> Self {
+        Self { is_go_client: user_agent.contains("grpc-go/"), ..Self::default() }
+    }
+
     /// Records a watcher that asked for `progress_notify`.
     pub(super) fn subscribe(&mut self, watch_id: i64) {
         self.subscribers.insert(watch_id);
@@ -117,9 +126,9 @@ impl EagerProgress {
         Recipients::Watchers(if is_wanted { self.subscribers.iter().copied().collect() } else { Vec::new() })
     }
 
-    /// Returns whether the stream has few watchers, and all of them asked for `progress_notify`.
+    /// Returns whether the stream is of a Go client and has few watchers, and all of them asked for `progress_notify`.
     fn serves(&self, watchers: usize) -> bool {
-        (1..=WATCHERS_MAX).contains(&watchers) && self.subscribers.len() == watchers
+        self.is_go_client && (1..=WATCHERS_MAX).contains(&watchers) && self.subscribers.len() == watchers
     }
 }
 
@@ -131,7 +140,7 @@ mod tests {
 
     /// Returns the state of a stream with watcher 7, whose client has requested progress at these times.
     fn requested_at(times_ms: &[u64]) -> EagerProgress {
-        let (mut eager, start) = (EagerProgress::default(), Instant::now());
+        let (mut eager, start) = (EagerProgress::new("grpc-go/1.80.0"), Instant::now());
         eager.subscribe(7);
         for &time_ms in times_ms {
             eager.note_request(start + Duration::from_millis(time_ms));

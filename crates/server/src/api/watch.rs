@@ -6,6 +6,7 @@
 //! Each watcher is authorized when it is created. If authentication was on at that time, the watcher is authorized
 //! again after each change of users or roles, before it gets further events.
 
+use crate::activity::Client;
 use crate::api::dispatch::decode_streamed;
 use crate::api::eager_progress::{EagerProgress, Recipients};
 use crate::api::watch_response::{Fields, put_response};
@@ -156,7 +157,7 @@ where
         held: request.connection().nothing(Resource::Watchers),
         fragmented: BTreeSet::new(),
         progress: None,
-        eager: EagerProgress::default(),
+        eager: EagerProgress::new(Client::of(request.connection()).map_or("", |client| client.library())),
         authorized: BTreeMap::new(),
         deferred: None,
         unsent: VecDeque::new(),

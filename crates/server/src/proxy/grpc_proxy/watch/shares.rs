@@ -291,10 +291,7 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
             }
             Ok(Heard::Progress { part, was_asked_for }) => {
                 share.position = source.position();
-                for watcher in share.watchers.values() {
-                    // Whoever has no room for it is not done with what came before.
-                    let _ = watcher.outbox.try_put(told_progress(watcher.id, part.clone(), was_asked_for));
-                }
+                hand_out_progress(share, &part, was_asked_for);
             }
             Ok(Heard::Over(part)) => {
                 end(shares.remove(&source.terms), |watcher| {
@@ -327,4 +324,39 @@ fn hand_out(share: &mut Share, next: i64, parts: &[Part], first: i64) -> Vec<Wat
         }
     }
     leaving.iter().filter_map(|serial| share.watchers.remove(serial)).filter(|watcher| !watcher.is_over()).collect()
+}
+
+/// Tells the watchers how far their shared watch is. A watcher may have come from a member that was further on. It is
+/// told nothing yet, because its client would resume at the older revision and get events twice.
+fn hand_out_progress(share: &Share, part: &Part, was_asked_for: bool) {
+    let revision = header_of(part).revision;
+    for watcher in share.watchers.values().filter(|watcher| watcher.next <= revision + 1) {
+        // Whoever has no room for it is not done with what came before.
+        let _ = watcher.outbox.try_put(told_progress(watcher.id, part.clone(), was_asked_for));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use quorate_net::load::Loads;
+    use quorate_proto::etcdserverpb::WatchResponse;
+
+    #[tokio::test]
+    async fn progress_is_never_older_than_what_a_watcher_has_had() {
+        for (had, was_asked_for) in [(9, false), (10, true), (11, false), (11, true)] {
+            let outbox = Arc::new(Outbox::new(Loads::new().unattributed()));
+            let watcher = Watcher {
+                next: had + 1,
+                ..Watcher::new(1, 1, outbox.clone(), watch::channel(false).1, Arc::default())
+            };
+            let share = Share { position: 10, watchers: BTreeMap::from([(1, watcher)]), woken: Arc::default() };
+            let header = Some(ResponseHeader { revision: 10, ..ResponseHeader::default() });
+            let response = WatchResponse { header, ..WatchResponse::default() };
+
+            hand_out_progress(&share, &Part { body: response.encode_to_vec().into(), response }, was_asked_for);
+            assert_eq!(outbox.next().now_or_never().is_some(), had <= 10, "it had revision {had}");
+        }
+    }
 }
