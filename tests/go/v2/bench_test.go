@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"quorate/tests/harness"
 )
@@ -82,7 +83,7 @@ func TestBenchKubernetes(t *testing.T) {
 			return err
 		}
 		keys := func(first, end string) int {
-			reply, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(first), RangeEnd: []byte(end), KeysOnly: true})
+			reply, err := kv.Range(ctx, &pb.RangeRequest{Key: []byte(first), RangeEnd: []byte(end)}, grpc.MaxCallRecvMsgSize(16<<20))
 			harness.Must(t, err)
 			for _, pair := range reply.Kvs {
 				if strings.Contains(string(pair.Key), "/events/") != (pair.Lease != 0) {

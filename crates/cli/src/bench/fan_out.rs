@@ -47,6 +47,8 @@ pub(crate) struct Delivered {
     pub(crate) events: Series,
     /// Events that should have come and did not.
     pub(crate) lost: u64,
+    /// The part of `lost` that belongs to broken streams. A client that resumed them might have got these events.
+    pub(crate) cut_off: u64,
     /// Events whose revision was not above that of the event before.
     pub(crate) misordered: u64,
     /// When the last event came.
@@ -113,12 +115,14 @@ impl FanOut {
 
     /// The sums, with each watcher held to have to see `puts` events.
     pub(crate) fn delivered(&self, puts: u64) -> Delivered {
-        let mut sum = Delivered { events: Series::new("event"), lost: 0, misordered: 0, last_event: None };
+        let mut sum = Delivered { events: Series::new("event"), lost: 0, cut_off: 0, misordered: 0, last_event: None };
         for stream in &self.streams {
             let watched = lock(stream);
             sum.events.merge(&watched.events);
             sum.misordered += watched.misordered;
-            sum.lost += watched.by_watch.values().map(|seen| puts.saturating_sub(seen.events)).sum::<u64>();
+            let lost: u64 = watched.by_watch.values().map(|seen| puts.saturating_sub(seen.events)).sum();
+            sum.lost += lost;
+            sum.cut_off += if watched.events.failures.count() > 0 { lost } else { 0 };
             sum.last_event = sum.last_event.max(watched.last_event);
         }
         sum

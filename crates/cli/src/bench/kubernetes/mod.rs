@@ -1,9 +1,9 @@
 //! `quorate bench kubernetes`: the calls that the API servers of a Kubernetes cluster make to their store.
 //!
 //! - [`objects`]: the kinds of objects, their keys and values, and the order of the writes
-//! - [`fill`]: stores the objects before the clock starts
+//! - [`mod@fill`]: stores the objects before the clock starts
 //! - [`calls`]: writes, reads, pages and compactions, each at a fixed rate
-//! - [`play`]: one measured run, and its verdict
+//! - [`mod@play`]: one measured run, and its verdict
 //!
 //! The invariants: every key begins with the user's prefix and `kubernetes/`, so no prefix reaches the objects of a real
 //! cluster; and the store is compacted only if the work names a period for that.

@@ -73,7 +73,7 @@ pub(crate) async fn play(
     let mut measurement = Measurement {
         work: Work::Kubernetes(cluster),
         load: load.clone(),
-        endpoints: endpoints.to_vec(),
+        endpoints: endpoints.iter().take(API_SERVERS).cloned().collect(),
         elapsed: elapsed.unwrap_or_else(|| start.elapsed()),
         headline: Series { name: "writes", ..parts[Part::Write as usize].clone() },
         parts,
@@ -109,7 +109,7 @@ async fn watch(calls: &Calls) -> anyhow::Result<(Vec<(Kind, FanOut)>, JoinSet<()
     Ok((watched, readers))
 }
 
-/// Adds what the watchers saw. A failed write, or an event that is lost or out of order, makes the run wrong.
+/// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run wrong.
 fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
     for of_kind in delivered {
         measurement.parts[Part::WatchDelay as usize].merge(&of_kind.events);
@@ -118,8 +118,9 @@ fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
     measurement.notes.push(("writes failed", measurement.headline.failures.count()));
     // An interrupted run does not wait for the events that are on their way.
     if !measurement.interrupted {
-        measurement.notes.push(("events lost", delivered.iter().map(|of_kind| of_kind.lost).sum()));
+        measurement.notes.push(("events lost", delivered.iter().map(|of_kind| of_kind.lost - of_kind.cut_off).sum()));
     }
+    measurement.notes.push(("watches broken", delivered.iter().map(|of_kind| of_kind.events.failures.count()).sum()));
     let misordered = delivered.iter().map(|of_kind| of_kind.misordered).sum();
     measurement.notes.push(("events repeated or out of order", misordered));
     measurement.wrong = measurement.notes.iter().any(|(_, count)| *count > 0);
@@ -134,7 +135,8 @@ mod tests {
     fn is_sound(change: impl FnOnce(&mut Measurement, &mut Delivered)) -> bool {
         let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
         run.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
-        let complete = || Delivered { events: Series::new("event"), lost: 0, misordered: 0, last_event: None };
+        let complete =
+            || Delivered { events: Series::new("event"), lost: 0, cut_off: 0, misordered: 0, last_event: None };
         let mut pods = complete();
         change(&mut run, &mut pods);
         judge(&mut run, &[complete(), pods]);
@@ -147,6 +149,19 @@ mod tests {
         assert!(!is_sound(|run, _| run.headline.failures.record(&Status::aborted("conflict"))));
         assert!(!is_sound(|_, pods| pods.lost = 1));
         assert!(!is_sound(|_, pods| pods.misordered = 1));
+    }
+
+    #[test]
+    fn a_broken_watch_fails_the_run_and_loses_no_events() {
+        let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
+        run.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
+        let mut pods = Delivered { events: Series::new("event"), lost: 9, cut_off: 9, misordered: 0, last_event: None };
+        pods.events.failures.record(&Status::unavailable("the member has died"));
+
+        judge(&mut run, &[pods]);
+        assert!(
+            !run.is_sound() && run.notes.contains(&("events lost", 0)) && run.notes.contains(&("watches broken", 1))
+        );
     }
 
     #[test]
