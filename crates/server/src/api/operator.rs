@@ -5,6 +5,7 @@ use crate::api::kv::unexpected;
 use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_go_compat::escape;
+use quorate_member::require_feature_level;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::activity_request::By;
@@ -15,6 +16,7 @@ use quorate_proto::quoratepb::{
     LimitResponse,
 };
 use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::limits::is_same_limit;
 use std::net::IpAddr;
 
@@ -107,7 +109,10 @@ pub(super) async fn limit(call: &Authorized, request: LimitRequest) -> Result<By
     }
     change.remove = request.remove.into_iter().map(with_target_checked).collect::<Result<_, _>>()?;
 
-    let applied = call.propose(Operation::LimitChange(Box::new(change))).await?;
+    // A cluster that has just started raises its feature level within moments.
+    let operation = Operation::LimitChange(Box::new(change));
+    require_feature_level(call.member(), call.peers(), FeatureLevel::of(&operation)).await?;
+    let applied = call.propose(operation).await?;
     match applied.body {
         ReplyBody::Limits(response) => {
             Ok(framed(&LimitResponse { header: Some(call.header(applied.revision)), ..*response }))
