@@ -216,9 +216,13 @@ fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), Chi
 
 /// Asks a child to end.
 pub(crate) fn terminate(child: &Child) {
+    send(child, Signal::TERM);
+}
+
+fn send(child: &Child, signal: Signal) {
     if let Some(pid) = pid_of(child) {
         // It fails only when the child ended meanwhile.
-        let _ = kill_process(pid, Signal::TERM);
+        let _ = kill_process(pid, signal);
     }
 }
 
@@ -230,9 +234,12 @@ fn pid_of(child: &Child) -> Option<Pid> {
 /// Ends a child and all that it started: a shell alone would end, and its commands go on. `family` holds processes
 /// that it is known to have started, even if it has ended since.
 async fn end_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
+    // The child is paused while its family is looked for. A process that it started afterwards would outlive it unseen.
+    send(child, Signal::STOP);
     family.extend(family_of(child, orphans));
     family.iter().for_each(|process| process.send(Signal::TERM));
     terminate(child);
+    send(child, Signal::CONT);
 
     let ended = async {
         let _ = child.wait().await;
