@@ -4,6 +4,14 @@ go 1.26.0
 
 replace quorate/tests => ../go
 
+// With the versions of ../go, gRPC and etcd are compiled only once for both modules.
+replace (
+	github.com/prometheus/client_golang => github.com/prometheus/client_golang v1.23.2
+	github.com/prometheus/common => github.com/prometheus/common v0.67.5
+	github.com/prometheus/procfs => github.com/prometheus/procfs v0.16.1
+	google.golang.org/protobuf => google.golang.org/protobuf v1.36.11
+)
+
 require (
 	go.etcd.io/etcd/client/v3 v3.7.5
 	k8s.io/api v0.37.2

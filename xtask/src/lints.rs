@@ -19,10 +19,19 @@ const SCRIPTS: &str = "packaging/build packaging/check packaging/release packagi
 /// The modules of our own Go code.
 const GO_MODULES: &str = "tests/go tests/kubernetes examples/go";
 
+const CLIPPY: [&str; 5] = ["--quiet", "--all-targets", "--", "-D", "warnings"];
+const DOC: [&str; 5] = ["--quiet", "--locked", "--no-deps", "--document-private-items", "--keep-going"];
+const STRICT_DOC: [(&str, &str); 1] = [("RUSTDOCFLAGS", "-D warnings")];
+
 /// Runs every check, also after one has failed.
 pub(crate) fn lints() -> Result<Total> {
     let mut left_out = LeftOut::default();
-    let total = formats()?.and(rust()?).and(others(&mut left_out)?).and(tidy()?);
+    // Most checks keep only one processor busy.
+    let total = std::thread::scope(|scope| {
+        let workspace = scope.spawn(workspace);
+        let rest = formats()?.and(clients()?).and(others(&mut left_out)?).and(tidy()?);
+        anyhow::Ok(rest.and(workspace.join().expect("running a check does not panic")?))
+    })?;
     left_out.tell();
     Ok(Total { left_out: left_out.count(), ..total })
 }
@@ -37,17 +46,16 @@ fn formats() -> Result<Total> {
         .and(check("gofmt", &mut shell(gofmt))?))
 }
 
-fn rust() -> Result<Total> {
-    let clippy = ["--quiet", "--all-targets", "--", "-D", "warnings"];
-    let doc = ["--quiet", "--locked", "--no-deps", "--document-private-items", "--keep-going"];
-    let strict = [("RUSTDOCFLAGS", "-D warnings")];
+fn workspace() -> Result<Total> {
+    Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace"]).args(CLIPPY))?
+        .and(check("doc", cargo().args(["doc", "--workspace"]).args(DOC).envs(STRICT_DOC))?))
+}
 
+fn clients() -> Result<Total> {
     build_protoc()?;
-    Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace"]).args(clippy))?
-        .and(check("doc", cargo().args(["doc", "--workspace"]).args(doc).envs(strict))?)
-        .and(check("clippy of the rust client", rust_client("clippy").args(clippy))?)
-        .and(check("clippy of the recipes", recipes_of_rust("clippy").arg("--locked").args(clippy))?)
-        .and(check("doc of the recipes", recipes_of_rust("doc").args(doc).envs(strict))?))
+    Ok(check("clippy of the rust client", rust_client("clippy").args(CLIPPY))?
+        .and(check("clippy of the recipes", recipes_of_rust("clippy").arg("--locked").args(CLIPPY))?)
+        .and(check("doc of the recipes", recipes_of_rust("doc").args(DOC).envs(STRICT_DOC))?))
 }
 
 fn others(left_out: &mut LeftOut) -> Result<Total> {

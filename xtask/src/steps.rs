@@ -79,13 +79,16 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
 
 /// Runs the tests of the crates, and those with real processes and clients as far as their programs are there.
 fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
-    if left_out.allows(UPGRADE) {
-        last_release::build()?;
-    }
-    let (simulations, units): (Vec<Suite>, _) =
-        crates::all()?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
+    // Go builds beside cargo, because each of them leaves a processor idle at times.
+    let needs_last_release = left_out.allows(UPGRADE);
+    let (crates, built) = std::thread::scope(|scope| {
+        let built = scope.spawn(|| go::build(&go::SUITES));
+        let crates = if needs_last_release { last_release::build() } else { Ok(()) }.and_then(|()| crates::all());
+        (crates, built.join().expect("building does not panic"))
+    });
+    built?;
+    let (simulations, units): (Vec<Suite>, _) = crates?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
     let total = side_by_side(units, CRATE_LANES)?;
-    go::build(&go::SUITES)?;
 
     // The simulator needs only a processor, and real processes wait much of the time. So it runs in the time that they leave.
     let background =
