@@ -208,7 +208,16 @@ def test_watch_through_a_restart(side, client):
     eventually("the client reaches the server again", put)
     client.put("r/a", "3")
     again = queue.Queue()
-    client.add_watch_prefix_callback("r/", again.put, start_revision=last + 1)
+
+    def watch():
+        # The client's own thread may still report a failed attempt from while the server was down.
+        try:
+            client.add_watch_prefix_callback("r/", again.put, start_revision=last + 1)
+        except etcd3.exceptions.ConnectionFailedError:
+            return False
+        return True
+
+    eventually("the client watches again", watch)
     side.note("what was missed", collect(again, 2, base))
     client.delete("r/a")
     side.note("what comes then", collect(again, 1, base))

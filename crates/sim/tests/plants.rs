@@ -136,13 +136,13 @@ fn work_that_overtakes_a_waiting_entry_is_found() {
 #[test]
 fn two_holders_of_a_lock_are_found() {
     let options = Options { plant: Some(Plant::ExpireRenewed), locks: true, ..Options::default() };
-    found_with(options, 40, &["lock"]);
+    found_with(options, 200, &["lock"]);
 }
 
 #[test]
 fn a_write_with_an_old_token_is_found() {
     let options = Options { plant: Some(Plant::ForgetTokens), locks: true, ..Options::default() };
-    found_with(options, 40, &["lock"]);
+    found_with(options, 200, &["lock"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,7 +70,7 @@ func flip(t *testing.T, s *Server, number int) {
 			t.Fatal(err)
 		}
 		defer file.Close()
-		if _, err := file.WriteAt([]byte{'V'}, int64(at)+2000); err != nil {
+		if _, err := file.WriteAt([]byte{^content[at+2000]}, int64(at)+2000); err != nil {
 			t.Fatal(err)
 		}
 		return
@@ -193,8 +194,11 @@ const (
 	bulkBytes = 64 << 10
 )
 
+// bulkValue does not shrink, so flip finds it in the files whether or not compression has had its turn.
 func bulkValue(number int) string {
-	return fmt.Sprintf("value %05d %s", number, strings.Repeat("b", bulkBytes))
+	noise := make([]byte, bulkBytes)
+	rand.NewChaCha8([32]byte{byte(number), byte(number >> 8)}).Read(noise)
+	return fmt.Sprintf("value %05d %s", number, noise)
 }
 
 // A member with 100 MB of which some records rot gets these records, and serves all others meanwhile. When it can't open its store,
