@@ -44,6 +44,10 @@ pub(crate) fn build() -> Result<()> {
     build.args(["build", "--quiet", "--locked", "--workspace", "--bin", "quorate", "--example", "golden"]);
     // Another profile also keeps its crates apart from the workspace's, should the versions be equal.
     build.args(["--config", "profile.dev.debug=false"]);
+    // The dependencies are shared only if they have the settings of today's workspace.
+    for check in ["debug-assertions", "overflow-checks"] {
+        build.args(["--config", &format!("profile.dev.package.\"*\".{check}=false")]);
+    }
     for package in UNOPTIMISED.split_whitespace() {
         build.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
     }
