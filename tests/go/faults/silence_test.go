@@ -67,7 +67,7 @@ func (l *listener) over(t *testing.T) time.Duration {
 }
 
 // TestSilence kills the leader, here and at real etcd at the same time: a client waits for less time here. FAULTS_ROUNDS
-// repeats it as often, the middle one of all counts; then leaders are also paused and cut off (docs/performance.md).
+// repeats it as often, the middle one of all counts; then leaders are also paused and cut off.
 func TestSilence(t *testing.T) {
 	if !OursIsQuorate(t) {
 		t.Skip("real etcd is on both sides")

@@ -36,9 +36,10 @@ type part struct {
 var parts = []part{
 	{"kubernetes", kubernetes, 0.07},
 	{"calls", calls, 0.09},
+	{"others", others, 0.15},
+	// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
 	{"keys", keys, 0.25},
 	{"pods", largeStore, 0.33},
-	{"others", others, 0.15},
 }
 
 // These are the measured programs, and Quorate under the name that offers its tools.

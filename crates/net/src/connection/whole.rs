@@ -1,6 +1,6 @@
 //! HTTP/1 requests about v2 keys that are short and ask for nothing but an answer.
 //!
-//! Who asks often asks like that, and a get costs less than by way of hyper (`docs/performance.md`). Invariants: what is
+//! Who asks often asks like that, and a get costs less than by way of hyper. Invariants: what is
 //! read here hyper would read as the same, and the answer is the same bytes; whatever is not that simple is hyper's as it came, and so is all that follows on its connection.
 
 use super::Rewound;
