@@ -59,7 +59,7 @@ struct State {
     has_failed: bool,
     /// Removed files keep a name while they are open.
     is_nfs: bool,
-    free_bytes: Option<u64>,
+    capacity_bytes: Option<u64>,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
     folders: BTreeSet<String>,
@@ -79,7 +79,7 @@ impl Default for State {
             reads_left: None,
             has_failed: false,
             is_nfs: false,
-            free_bytes: None,
+            capacity_bytes: None,
             next_inode: 0,
             inodes: BTreeMap::new(),
             folders: BTreeSet::new(),
@@ -293,9 +293,10 @@ impl MemoryDisk {
         self.state.lock().reads_left = Some(reads);
     }
 
-    /// Sets the free space that the disk reports. Writes succeed regardless.
+    /// Sets the free space that the disk reports now. The figure then follows the files, but writes succeed regardless.
     pub fn report_free_bytes(&self, bytes: u64) {
-        self.state.lock().free_bytes = Some(bytes);
+        let capacity_bytes = self.total_bytes() + bytes;
+        self.state.lock().capacity_bytes = Some(capacity_bytes);
     }
 
     /// No failure is planned any more; one that happened stays until the process ends.
@@ -526,7 +527,8 @@ impl MemoryDisk {
 
 impl Disk for MemoryDisk {
     fn free_bytes(&self) -> Option<u64> {
-        self.state.lock().free_bytes
+        let capacity_bytes = self.state.lock().capacity_bytes?;
+        Some(capacity_bytes.saturating_sub(self.total_bytes()))
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {

@@ -107,7 +107,14 @@ impl Compaction {
     }
 
     /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
-    pub(crate) fn step(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, DiskError> {
+    /// `compresses` says whether the store compresses its segments.
+    pub(crate) fn step(
+        &mut self,
+        core: &Core,
+        log: &mut RevLog,
+        bytes_max: usize,
+        compresses: bool,
+    ) -> Result<bool, DiskError> {
         if !log.is_rewriting()
             && let Some(job) = self.jobs.front()
         {
@@ -143,6 +150,10 @@ impl Compaction {
         if self.jobs.is_empty() && mem::take(&mut self.is_thorough) {
             log.defragment();
             self.rewrite = true;
+        }
+        if self.rewrite && log.rewrite_awaits_room(compresses) {
+            // A checkpoint or a compression comes first. The caller asks again after each of them.
+            return Ok(false);
         }
         if self.rewrite {
             self.rewrite = match rewrite(core, log, bytes_max) {

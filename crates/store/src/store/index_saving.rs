@@ -51,7 +51,7 @@ impl Store {
     /// Does one step of saving the index. Returns false if it is not being saved.
     pub(super) fn continue_saving(&mut self, bytes_max: usize) -> bool {
         let Some(mut writer) = self.saving.writing.take() else { return false };
-        let stepped = match self.log.has_spare_room() {
+        let stepped = match self.log.has_room_for_index() {
             true => writer.step(&self.core.state.read().index, bytes_max),
             false => Err(io::ErrorKind::StorageFull.into()),
         };

@@ -544,10 +544,12 @@ impl Store {
     /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
     /// key index. Returns whether there is more to do.
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
+        let compresses = self.may_compress();
+
         // Compaction waits while the index is saved, because it would change what the file covers.
         let more = self.delete_file()?
             || self.continue_saving(bytes_max)
-            || self.compaction.step(&self.core, &mut self.log, bytes_max)?
+            || self.compaction.step(&self.core, &mut self.log, bytes_max, compresses)?
             || self.begin_saving_if_due();
         self.count_sizes();
         Ok(more)

@@ -4,9 +4,10 @@ mod compression;
 mod index_file;
 mod member;
 
-use member::{Member, compact, history};
+use member::{Member, RAISE, compact, history, put, text};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::DiskError;
+use quorate_store::storage::disk::Disk;
 use quorate_testing::{MemoryDisk, SeededRandom};
 
 /// The parts of all background work come in a random order, and the power fails at a random operation of the disk.
@@ -43,17 +44,52 @@ fn a_crash_during_background_work_loses_nothing() {
 fn optional_files_wait_while_the_disk_is_nearly_full() {
     let mut member = Member::with(&history(1, 300, 2_000), 16 << 10);
     let before = member.disk.paths();
-    member.disk.report_free_bytes(30 << 10);
+    member.disk.report_free_bytes(15 << 10);
     member.maintain().unwrap();
     member.compress().unwrap();
     assert_eq!(member.disk.paths(), before);
     assert!(member.compressed().is_empty());
 
-    member.disk.report_free_bytes(40 << 10);
+    member.disk.report_free_bytes(20 << 10);
     member.compress().unwrap();
     assert!(member.compressed().len() > 10);
     member.store.close().unwrap();
     assert!(member.disk.contents(index_file::PATH).is_some());
+}
+
+#[test]
+fn a_compaction_fits_on_a_disk_that_has_no_room_for_all_its_output() {
+    const SEGMENT_BYTES: u32 = 64 << 10;
+    for compresses in [true, false] {
+        let mut random = SeededRandom::new(1);
+        let mut log = if compresses { vec![RAISE] } else { Vec::new() };
+        let keys = (0..1_500).chain((0..1_500).filter(|number| number % 20 < 11));
+        log.extend(keys.map(|number| put(format!("key/{number}"), text(&mut random, 1_000), 0)));
+        let mut member = Member::with(&log, SEGMENT_BYTES);
+        member.maintain().unwrap();
+        member.compress().unwrap();
+
+        let before = member.disk.total_bytes();
+        member.disk.report_free_bytes(2 * u64::from(SEGMENT_BYTES));
+        log.push(compact(member.store.reader().revision()));
+        member.follow(&log).unwrap();
+
+        // This is the order in which the apply thread works.
+        loop {
+            assert!(member.disk.free_bytes() > Some(0), "the disk is full");
+            if member.store.maintain(5_000).unwrap() {
+                continue;
+            }
+            if member.store.awaits_checkpoint() {
+                member.store.checkpoint().unwrap();
+            } else if let Some(task) = member.store.begin_compression() {
+                member.store.end_compression(task.run()).unwrap();
+            } else {
+                break;
+            }
+        }
+        assert!(member.disk.total_bytes() < before * 4 / 5, "{} of {before} bytes", member.disk.total_bytes());
+    }
 }
 
 fn work(member: &mut Member, log: &[Operation], random: &mut SeededRandom) -> Result<(), DiskError> {

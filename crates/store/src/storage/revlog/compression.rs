@@ -9,6 +9,7 @@
 
 use super::compressor::{Compressed, Compression, copy_path};
 use super::log::RevLog;
+use super::segment::Segment;
 use crate::error::DiskError;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,21 +29,33 @@ impl RevLog {
     /// yet passed the result of the previous task to [`Self::end_compression`].
     pub fn begin_compression(&mut self) -> Option<Compression> {
         let Uncompressed { ready, is_under_way, .. } = &self.uncompressed;
-        if ready.is_empty() || *is_under_way || self.has_failed() || !self.has_spare_room() {
+        if ready.is_empty() || *is_under_way || self.has_failed() || !self.has_room_to_compress() {
             return None;
         }
 
         while let Some(id) = self.uncompressed.ready.pop_front() {
-            // A segment that is damaged or mostly dead will be rewritten, and its successor gets a turn then.
-            let found = self.sealed.iter().find(|segment| segment.id() == id);
-            if let Some(segment) =
-                found.filter(|segment| !segment.condition().is_suspect() && !self.is_wasteful(segment))
-            {
+            if let Some(segment) = self.compressible(id).cloned() {
                 self.uncompressed.is_under_way = true;
-                return Some(Compression { disk: self.disk.clone(), segment: segment.clone() });
+                return Some(Compression { disk: self.disk.clone(), segment, margin_bytes: self.margin_bytes() });
             }
         }
         None
+    }
+
+    /// Returns the sealed segment with this id, unless it is damaged or mostly dead. Such a segment will be rewritten, and
+    /// its successor gets a turn then.
+    fn compressible(&self, id: u32) -> Option<&Arc<Segment>> {
+        let found = self.sealed.iter().find(|segment| segment.id() == id);
+        found.filter(|segment| !segment.condition().is_suspect() && !self.is_wasteful(segment))
+    }
+
+    /// Returns whether a compression is running, or will begin after at most one checkpoint.
+    pub(super) fn will_compress(&self) -> bool {
+        let Uncompressed { syncing, ready, is_under_way } = &self.uncompressed;
+        let is_waiting = self.has_unsynced_segments()
+            || !syncing.is_empty()
+            || ready.iter().any(|&id| self.compressible(id).is_some());
+        *is_under_way || (is_waiting && self.has_room_to_compress())
     }
 
     /// Replaces a segment's file with its compressed copy. An error is only to be logged: the log remains usable.

@@ -12,6 +12,7 @@ use super::footer::FooterCursor;
 use super::header::HEADER_BYTES;
 use super::load::{Footer, read_footer};
 use super::record::{Location, value_range};
+use super::room::has_room;
 use super::scan::Blocks;
 use super::segment::Segment;
 use crate::error::DiskError;
@@ -39,6 +40,8 @@ const PIECE_BYTES: usize = 256 << 10;
 pub struct Compression {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) segment: Arc<Segment>,
+    /// The task gives up when less than this is free on the disk.
+    pub(super) margin_bytes: u64,
 }
 
 /// The result of a [`Compression`].
@@ -83,10 +86,12 @@ impl Compression {
             checksums.push(crc32c::crc32c(payload));
             writer.store(head);
             writer.store_payload(payload);
-            writer.write_beyond(PIECE_BYTES).map_err(io)?;
+            if writer.buffer.len() >= PIECE_BYTES {
+                self.write_piece(&mut writer).map_err(io)?;
+            }
         }
         writer.store(&segment.read(footer.records_end.into(), (segment_bytes - footer.records_end) as usize)?);
-        writer.write_beyond(0).map_err(io)?;
+        self.write_piece(&mut writer).map_err(io)?;
 
         if checksums.len() != footer.count as usize || writer.directory.frames.len() > frames_max {
             return Err(segment.corrupt(footer.records_end.into(), "a footer that does not belong to the records"));
@@ -103,6 +108,14 @@ impl Compression {
             return Err(io(io::Error::other("the compressed copy does not read back as it was written")));
         }
         Ok(Some(copy))
+    }
+
+    /// Writes what the writer has buffered, if that leaves the margin free.
+    fn write_piece(&self, writer: &mut Writer) -> io::Result<()> {
+        if !has_room(&*self.disk, self.margin_bytes + writer.buffer.len() as u64) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        writer.flush()
     }
 
     /// Builds a dictionary from samples. Returns `None` if the samples predict that the segment shrinks too little.
@@ -250,14 +263,11 @@ impl Writer {
         self.directory.frames.push(Frame { start, end: self.taken, stored_end });
     }
 
-    /// Writes the buffer if it holds more than `bytes`.
-    fn write_beyond(&mut self, bytes: usize) -> io::Result<()> {
-        if self.buffer.len() > bytes {
-            let start = u64::from(HEADER_BYTES + self.directory.encoded_bytes);
-            self.file.write_at(&self.buffer, start + u64::from(self.written))?;
-            self.written += self.buffer.len() as u32;
-            self.buffer.clear();
-        }
+    fn flush(&mut self) -> io::Result<()> {
+        let start = u64::from(HEADER_BYTES + self.directory.encoded_bytes);
+        self.file.write_at(&self.buffer, start + u64::from(self.written))?;
+        self.written += self.buffer.len() as u32;
+        self.buffer.clear();
         Ok(())
     }
 }

@@ -253,12 +253,6 @@ impl RevLog {
         self.has_failed
     }
 
-    /// Returns whether the disk has room for optional files. A write that finds the disk full stops the member, so such a
-    /// file must leave room for the next segment.
-    pub(crate) fn has_spare_room(&self) -> bool {
-        self.disk.free_bytes().is_none_or(|free| free >= 2 * u64::from(self.config.segment_bytes))
-    }
-
     /// Returns whether a rewrite is in progress.
     pub fn is_rewriting(&self) -> bool {
         self.rewriting.is_some()

@@ -25,6 +25,7 @@ mod payloads;
 mod record;
 mod records;
 mod rewrite;
+mod room;
 mod runs;
 mod salvage;
 mod scan;

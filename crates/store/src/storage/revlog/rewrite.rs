@@ -216,7 +216,7 @@ impl RevLog {
     /// Selects the first sealed segment that should be rewritten, and the neighbours to merge with it. A neighbour is
     /// merged if it should be rewritten too, or has no more live bytes than the selection so far. The second rule keeps
     /// the number of small segments low, and copies a record only when the size of its segment at least doubles.
-    fn next_sources(&self) -> Option<Range<usize>> {
+    pub(super) fn next_sources(&self) -> Option<Range<usize>> {
         let segments = &self.sealed;
         let first = segments.iter().position(|segment| self.is_wasteful(segment))?;
         let (mut start, mut end) = (first, first + 1);
