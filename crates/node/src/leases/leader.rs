@@ -206,11 +206,13 @@ impl LeaseLeader {
             let LeaseRequest { ticket, id, renews } = request;
             // If a grant or revocation of this lease is committed but not applied here, the request must wait: another
             // member may already have applied it and told a client. An uncommitted grant or revocation causes no wait,
-            // because no client knows its outcome yet, so the request can be ordered before it. If the lease's expiry
-            // is proposed, a renewal also waits until that expiry is applied.
+            // because no client knows its outcome yet, so the request can be ordered before it.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
-            if is_changed || (renews && self.expiring.contains(&id)) {
+            // An expiry counts like a revocation. A renewal waits for an uncommitted expiry, too, because that expiry
+            // would end the lease after the client was told that it is renewed.
+            let is_expiring = self.expiring.contains(&id) && (renews || self.expiring_index <= commit);
+            if is_changed || is_expiring {
                 if self.blocked.len() < max {
                     self.blocked.push((asker, request));
                 }

@@ -223,6 +223,19 @@ fn a_lease_whose_expiry_is_proposed_is_not_renewed() {
     assert_eq!(cluster.member(1).lease_replies[&ticket], None);
 }
 
+/// A follower may have applied the expiry, and told a client that the lease is gone.
+#[test]
+fn a_query_comes_after_a_committed_expiry() {
+    let mut cluster = with_leases(&[1, 2, 3]);
+    ticks_without(&mut cluster, 100, &[1, 2, 3], Part::Disk);
+    settle_without(&mut cluster, &[1], Part::Store);
+    let ticket = send(&mut cluster, 2, 1, false);
+    settle_without(&mut cluster, &[1], Part::Store);
+    assert!(cluster.member(2).lease_replies.is_empty());
+    cluster.settle();
+    assert_eq!(cluster.member(2).lease_replies[&ticket], None);
+}
+
 /// Renewals of a lease whose expiry is already proposed are resent for as long as their callers wait. The copies add up
 /// to several times the leader's limit of waiting requests.
 #[test]
