@@ -48,7 +48,12 @@ impl World {
     pub(in crate::world) fn apply_done(&mut self, member: usize) {
         let overtakes = self.options.plant == Some(Plant::Overtake);
         let process = self.process(member);
-        let step = match process.apply_task.take().expect("a turn ends what it began") {
+        let task = process.apply_task.take().expect("a turn ends what it began");
+        // The server looks for upkeep after every task. This one makes damaged segments ready to be rewritten.
+        if matches!(task, Task::RecordsRepaired) {
+            process.apply_queue.push_back(Task::InTurn(StoreWork::Maintain));
+        }
+        let step = match task {
             Task::InTurn(work) if overtakes && process.apply_loop.is_stalled() => {
                 self.planted += 1;
                 Some(Step::Own(work))
