@@ -17,6 +17,9 @@ use tokio::time::sleep;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.
 const FIRST_START_WAIT: Duration = Duration::from_secs(5);
+/// How long a starting member keeps its clients waiting for a level that nothing holds back, and how often it looks.
+const IMMINENT_WAIT: Duration = Duration::from_millis(500);
+const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Runs until the cluster has the newest level.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
@@ -69,6 +72,18 @@ pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLev
         sleep(LOOK_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Waits a moment for the newest level if all members are known to understand it, because the leader is then about to
+/// raise it. Without this wait, the first writes of a new cluster would have no author.
+pub async fn await_imminent(handle: &MemberHandle, peers: &Transport) {
+    let (level, started) = (FeatureLevel::NEWEST, Instant::now());
+    while handle.reader().feature_level() < level
+        && members_below(handle, peers, level).is_empty()
+        && started.elapsed() < IMMINENT_WAIT
+    {
+        sleep(IMMINENT_LOOK_INTERVAL).await;
+    }
 }
 
 fn describe(member: &Member, peers: &Transport) -> String {

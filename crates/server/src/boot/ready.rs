@@ -145,6 +145,8 @@ pub(super) async fn become_ready(
             }
         }
     }
+    quorate_member::await_imminent_feature_level(&handle, &peers).await;
+
     // Nobody waits where there are no clients' addresses.
     let _ = ready.send(true);
     let identity = handle.identity();
