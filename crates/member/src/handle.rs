@@ -39,18 +39,18 @@ use tokio::sync::{Notify, oneshot, watch};
 const CALL_MS: u64 = 5_000;
 /// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// The wait for a leader ends this many ms before the call's timeout, so that the client gets the error "no leader"
-/// instead of a timeout.
+/// While the cluster has no leader, a call stops waiting for one this many ms before its own timeout. The client then
+/// gets the error "no leader" instead of a timeout.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
 /// Interval at which background lease renewals are sent to the node.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
-/// A batch of this many lease requests is sent without waiting for the interval.
+/// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
-/// After a successful probe, [`MemberHandle::write_barrier`] assumes for this long that writes work, and does not probe
-/// again.
+/// [`MemberHandle::write_barrier`] tests whether writes work by replicating a no-op command. After a success, it skips
+/// that test for this long.
 const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// First pause of a caller that polls for the end of a compaction. The pause doubles after each poll.
@@ -63,8 +63,8 @@ fn call_ms(election_timeout_ms: u64) -> u64 {
     CALL_MS + 2 * election_timeout_ms
 }
 
-/// Returns how long a command or read waits for a leader to be elected, in ms. The wait ends shortly before the call's
-/// timeout, so it grows with the election timeout.
+/// Returns how long a command or read waits for a leader to be elected, in ms. That is slightly less than the call's
+/// timeout, but at least [`LEADERLESS_MS_MIN`].
 pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
 }
@@ -104,11 +104,11 @@ pub struct Limits {
     pub quota: quorate_store::meta::quota::Quota,
     /// `--quorate-sticky-nospace`: the NOSPACE alarm stays until an operator disarms it.
     pub sticky_nospace: bool,
-    /// `--watch-progress-notify-interval`.
+    /// `--watch-progress-notify-interval`: the time between progress notifications to watchers that ask for them.
     pub progress_interval: Duration,
-    /// `--warning-unary-request-duration`.
+    /// `--warning-unary-request-duration`: a unary call that takes longer is logged as slow.
     pub slow_request: Duration,
-    /// `--warning-apply-duration`.
+    /// `--warning-apply-duration`: a warning is logged if applying an entry or looking up a range takes longer.
     pub slow_apply: Duration,
 }
 
@@ -121,7 +121,8 @@ pub struct MemberHandle {
 struct Inner {
     parts: HandleParts,
     gathered: PerThread<Gathered>,
-    /// When the last probe of [`MemberHandle::write_barrier`] succeeded. The lock is held while a probe runs.
+    /// When [`MemberHandle::write_barrier`] last replicated its no-op command successfully. The lock is held while that
+    /// command is in flight, so that concurrent callers do not each send one.
     write_probed: tokio::sync::Mutex<Option<Instant>>,
     call_ms: u64,
 }
@@ -253,7 +254,7 @@ impl MemberHandle {
         }
     }
 
-    /// Returns the clocks on which the members agree, such as the median of their wall clocks.
+    /// Returns the cluster-wide clocks, such as the time of day, which is the median of the members' wall clocks.
     pub fn cluster_clock(&self) -> &ClusterClock {
         &self.inner.parts.cluster_clock
     }
@@ -283,7 +284,7 @@ impl MemberHandle {
         self.inner.parts.status.read()
     }
 
-    /// Returns the Raft term. Every reply carries it, so this method takes no lock, unlike [`Self::status`].
+    /// Returns the Raft term. Unlike [`Self::status`], this method takes no lock, because it runs for every reply.
     pub fn term(&self) -> u64 {
         self.inner.parts.status.term()
     }
@@ -381,9 +382,10 @@ impl MemberHandle {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // Below feature level 3, some members may run an older release. That release ignores `allowance` (the command's
-        // cost limit) and `author` (who made the write). It would apply a command that newer members refuse as too
-        // costly, and would store no author. Clear both fields, so that all members reach the same state.
+        // Below feature level 3, some members may run an older release that ignores two fields: `allowance` (the
+        // command's cost limit) and `author` (who made the write). Those members would apply a command that newer
+        // members refuse as too costly, and would store no author. Clear both fields, so that all members reach the
+        // same state.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
             command.author.clear();
@@ -411,8 +413,8 @@ impl MemberHandle {
         Ok(Awaited { handle: parts, id, answer, is_answered: false, followed })
     }
 
-    /// Returns how long the command `id` spent in the queue, in replication and in being applied. `started` is the time
-    /// at which its call began.
+    /// Returns how long the command `id` took in each stage: waiting for the node, being replicated, and being applied.
+    /// `started` is the time at which its call began.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
         self.inner.parts.waiting.timeline().stages(id, started)
     }
@@ -468,10 +470,10 @@ impl MemberHandle {
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Replicates a command that changes nothing. When it succeeds, each earlier command of this member has either been
-    /// applied or is lost for good.
+    /// Replicates a no-op command. If that succeeds, no earlier command of this member is still in flight: each one has
+    /// been applied, or will never be.
     pub async fn probe_log(&self) -> Result<(), CallError> {
-        // The command lists the alarms, as etcd's health checks do. Every release understands it.
+        // Listing the alarms serves as the no-op. etcd's health checks use it too, and every release understands it.
         self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)
     }
 
@@ -480,8 +482,8 @@ impl MemberHandle {
         self.ask_lease(id, false, Urgency::Awaited).await
     }
 
-    /// Renews a lease without a log entry, which requires [`FeatureLevel::V0_3`]. Returns the lease's TTL in ms, or
-    /// `None` if the lease does not exist.
+    /// Renews a lease without writing a log entry. The cluster must be at [`FeatureLevel::V0_3`] or above. Returns the
+    /// lease's TTL in ms, or `None` if the lease does not exist.
     pub async fn renew_lease(&self, id: i64, urgency: Urgency) -> Result<Option<u64>, CallError> {
         self.ask_lease(id, true, urgency).await
     }
@@ -489,7 +491,8 @@ impl MemberHandle {
     async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
         let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
 
-        // Wake the task that posts the batch when the batch gets its first request, or becomes urgent.
+        // Add the request to this thread's batch. Wake `run_lease_gathering`, which posts the batch to the node, only
+        // if this is the first request or the batch has just become urgent.
         let gathered = self.inner.gathered.own();
         let needs_wake = {
             let mut batch = gathered.leases.lock();

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, oneshot};
 
-/// Maximum number of commands that wait at one member.
+/// Maximum number of commands that wait for their outcome at one member.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum total size of the commands that wait at one member, in bytes.
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
@@ -30,7 +30,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
 /// request belongs to an open call, and `quorate_net::load` already keeps one connection from opening too many.
 pub(crate) const READS_MAX: usize = 524_288;
 
-/// After a batch of results is delivered, its buffer shrinks to this many elements, to free the memory of a burst.
+/// Maximum capacity, in results, that a delivery buffer keeps between batches. A buffer that grew larger during a burst
+/// is shrunk, to free its memory.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
 /// A cheap multiplicative (Fibonacci) hasher for command ids and tickets. These keys come from counters, not from
@@ -60,7 +61,7 @@ type LeaseAnswer = Result<Option<u64>, CallError>;
 /// The channel to a waiting caller.
 struct Awaiting<A> {
     sender: oneshot::Sender<A>,
-    /// Number of the client thread on which the caller runs.
+    /// Index of the client thread on which the caller runs.
     thread: usize,
 }
 
@@ -75,7 +76,7 @@ impl<A> Awaiting<A> {
 /// A caller that waits for the outcome of a command.
 struct Waiter {
     answer: Awaiting<CommandAnswer>,
-    /// The number of the caller's connection.
+    /// Identifies the client connection on which the command arrived.
     connection: u32,
     bytes: usize,
     deadline_ms: u64,
@@ -142,7 +143,8 @@ struct LeaseWaiter {
 
 #[derive(Default)]
 struct Reads {
-    /// Ticket of the group whose read index the node has not requested yet. New reads may still join this group.
+    /// Key in `groups` of the one group that new reads may still join, because the node has not requested a read index
+    /// for it yet.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
@@ -159,7 +161,7 @@ enum Delivery {
 }
 
 impl Delivery {
-    /// Returns the number of the caller's client thread.
+    /// Returns the index of the caller's client thread.
     fn thread(&self) -> usize {
         match self {
             Self::Command(Awaiting { thread, .. }, _)
@@ -182,8 +184,8 @@ pub struct Waiting {
     next_id: AtomicU64,
     commands: Mutex<Commands>,
     reads: Mutex<Reads>,
-    /// Results that wait for delivery. These queues have no bound of their own, because a result is queued only when
-    /// its caller is removed from one of the bounded tables above.
+    /// Results that wait for delivery, in one queue per client thread. The queues need no size limit: each result
+    /// belongs to a caller from `commands` or `reads`, and those tables limit the number of callers.
     deliveries: PerThread<Deliveries>,
     /// The commands of calls that are sampled for tracing.
     followed: Arc<FollowedCommands>,
@@ -212,7 +214,8 @@ impl Waiting {
         &self.followed
     }
 
-    /// Returns the times at which the node picked up this member's recent commands and the store applied them.
+    /// Returns the timestamps of this member's recent commands: when the node picked them up, and when the store
+    /// applied them.
     pub fn timeline(&self) -> &Timeline {
         &self.timeline
     }
@@ -269,7 +272,8 @@ impl Waiting {
         self.hand_over(ready);
     }
 
-    /// Queues each result on its caller's thread, and wakes the delivery tasks whose queues were empty.
+    /// Appends each result to the queue of its caller's client thread. If that queue was empty, also wakes the thread's
+    /// [`Self::run_delivery`] task.
     fn hand_over(&self, mut ready: Vec<Delivery>) {
         for (thread, deliveries) in self.deliveries.iter().enumerate() {
             let needs_wake = {
@@ -327,8 +331,8 @@ impl Waiting {
     }
 
     /// Stops further reads from joining the group of `ticket`. The node thread calls this just before it requests the
-    /// group's read index. A read that begins later must not use that index: a write could be acknowledged between the
-    /// request and the read, and the read would miss it.
+    /// group's read index. That index may not cover writes that are acknowledged after the request. So a read that
+    /// begins later needs a new index, or it could miss such a write.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {
@@ -336,7 +340,7 @@ impl Waiting {
         }
     }
 
-    /// Queues `answer` for all reads in the groups of these tickets.
+    /// Queues `answer` for delivery to all reads that wait on one of `tickets`. Several reads can share a ticket.
     pub fn answer_reads(&self, tickets: &[u64], answer: ReadAnswer) {
         let mut ready = Vec::new();
         {

@@ -7,7 +7,7 @@
 //! Advertised addresses never displace the table's addresses, and they are dropped when the peer's entry in the table
 //! changes.
 
-/// Maximum number of advertised addresses that are kept for a member.
+/// Maximum number of addresses that are kept from the list that a peer advertises when it connects.
 const ADVERTISED_MAX: usize = 8;
 
 /// The addresses of one member.
@@ -29,7 +29,8 @@ impl<A: Clone + PartialEq> Addresses<A> {
         Self { table, advertised: Vec::new() }
     }
 
-    /// Sets the addresses from the table of members. If they changed, the advertised addresses are dropped.
+    /// Sets the peer's addresses as listed in the cluster's table of members. If they differ from the previous ones,
+    /// this also forgets the addresses that the peer itself advertised (see [`Self::hear`]).
     pub fn set(&mut self, table: Vec<A>) {
         if table != self.table {
             *self = Self::new(table);

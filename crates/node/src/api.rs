@@ -33,15 +33,16 @@ pub struct NodeConfig {
     /// Maximum number of waiting linearizable reads, and separately of waiting lease requests. Further ones are
     /// refused.
     pub reads_max: usize,
-    /// How long a command, read or lease request may wait in the node before it is refused, for example because there
-    /// is no leader, ms.
+    /// Maximum time that a command, read or lease request may wait in the node, ms. After that it is refused. A request
+    /// waits, for example, while there is no leader.
     pub waiting_ms_max: u64,
     /// Seed for the random election jitter.
     pub seed: u64,
-    /// Interval at which the leader has the members compare digests of their state, ms. 0 turns the comparison off.
+    /// Time between two consistency checks, ms. In each check, the leader asks all members for a digest (hash) of their
+    /// state, and the digests are compared. 0 turns the checks off.
     pub digest_interval_ms: u64,
-    /// Whether a member that starts and hears from no leader campaigns after a few ticks, instead of waiting for a full
-    /// election timeout.
+    /// Whether to hold an election soon after start-up. If set, a member that hears from no leader campaigns after a
+    /// few ticks, instead of after a full election timeout.
     pub early_election: bool,
     /// A number that grows with every start of the process ([`crate::wal::Wal::next_incarnation`]). It distinguishes the
     /// commands that this process forwards from those of earlier processes.
@@ -62,7 +63,7 @@ pub struct HardState {
     pub commit: u64,
 }
 
-/// The position of a snapshot.
+/// The position of a snapshot in the Raft log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SnapshotPoint {
     /// Index of the last log entry that the snapshot contains.
@@ -107,13 +108,14 @@ pub enum Input {
     TimeOfDay {
         /// Nanoseconds since 1970.
         unix_ns: i64,
-        /// When the wall clock was read, in ms on the monotonic clock whose time the driver passes with each input.
+        /// When the wall clock was read, in ms on the driver's monotonic clock. The time that the driver passes with
+        /// each input comes from the same clock.
         at_ms: u64,
         /// When the next key of the v2 API expires, in ns since 1970, or `None` if no such key has a TTL.
         v2_deadline_ns: Option<i64>,
     },
-    /// The store has applied a command that carries the leader's reading of the v2 clock, in ns since 1970. Keys of the
-    /// v2 API expire by that clock, not by each member's wall clock.
+    /// The store has applied a command that the leader stamped with this time, in ns since 1970. Keys of the v2 API
+    /// expire by these timestamps, not by each member's wall clock.
     V2Time(i64),
     /// The store has reached this feature level.
     FeatureLevel(FeatureLevel),
@@ -172,15 +174,16 @@ pub enum Input {
     SnapshotInstalled {
         /// The position of the snapshot.
         point: SnapshotPoint,
-        /// The leases in the snapshot. The field `renewals` of each is the sequence number of its grant or latest
-        /// logged renewal. The node copies that number into the command that expires the lease. The store ignores that
-        /// command if the number has changed since, so a lease that was just renewed survives.
+        /// The leases in the snapshot. Despite its name, a lease's `renewals` field is a sequence number, which changes
+        /// whenever a log entry grants or renews the lease. The node copies it into the command that expires the lease.
+        /// The store ignores that command if the number has changed since, so a lease that was just renewed survives.
         leases: Vec<LeaseRecord>,
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is unreadable or differs from the majority's, and must be replaced. If the cluster has other members,
-    /// the store applies no entries until then (see [`crate::apply`]).
+    /// The store is unreadable or its data differs from that of most members, so it must be replaced with another
+    /// member's store. Until then it applies no entries, unless this is the cluster's only member (see
+    /// [`crate::apply`]).
     StoreBroken,
     /// The current list of broken records (those with a wrong checksum), which the node should fetch from other
     /// members. An empty list means that none needs repair. The driver reports the list again after each
@@ -196,7 +199,7 @@ pub enum Input {
     DigestAsked {
         /// Index of that entry.
         index: u64,
-        /// The store's digest at that index.
+        /// The hash of the store's state after that entry.
         digest: u64,
     },
     /// Asks the leader to transfer leadership. A follower ignores this input.
@@ -251,17 +254,18 @@ pub enum Effect {
     },
     /// No other member could supply the broken records, so the whole store must be replaced.
     RecordsLost,
-    /// The log is not needed up to `up_to`. Log segments that contain no later entry may be recycled.
+    /// The log entries up to and including `up_to` are no longer needed. Log segments that contain only such entries
+    /// may be recycled.
     TruncateLog {
         /// Index of the last entry that may be dropped.
         up_to: u64,
     },
-    /// These linearizable reads are confirmed, and their callers may read the store's current state.
+    /// These linearizable reads may run now: a read index was confirmed for them, and the store has applied it.
     ReadReady {
         /// The callers' tickets.
         tickets: Vec<u64>,
     },
-    /// These linearizable reads could not be confirmed.
+    /// These linearizable reads failed, because no read index could be confirmed for them.
     ReadFailed {
         /// The callers' tickets.
         tickets: Vec<u64>,
@@ -284,8 +288,9 @@ pub enum Effect {
         /// Why the commands were refused.
         reason: Refusal,
     },
-    /// This member has acknowledged entries that its log lacks: its files were lost or replaced by older ones. The
-    /// member must stop, because its vote and its acknowledgements would count for entries that it does not have.
+    /// This member's log lacks entries that the member acknowledged earlier, so its files were lost or replaced by
+    /// older ones. The member must stop. Otherwise the cluster would count it as holding those entries, both in
+    /// elections and when it commits.
     LogTooShort {
         /// The member has acknowledged the log at least up to this index, according to the leader.
         acknowledged: u64,
@@ -322,7 +327,7 @@ pub enum Refusal {
     MemberNotFound,
 }
 
-/// One atomic write to the log. A single fsync makes it durable, and a partial write does not count.
+/// One atomic write to the log. A single fsync makes it durable. If a crash interrupts it, none of it takes effect.
 #[derive(Clone, Debug, Default)]
 pub struct Persist {
     /// Sequence number of the write. It grows by one with each write.
@@ -331,11 +336,12 @@ pub struct Persist {
     pub hard_state: Option<HardState>,
     /// The entries to append. They replace all existing entries from the index of the first one on.
     pub entries: Vec<LogEntry>,
-    /// If set, the log is discarded and restarts after this position. The store has already installed the snapshot.
+    /// If set, all existing log entries are discarded, and the log continues after this snapshot's last entry. The
+    /// store has already installed the snapshot.
     pub snapshot: Option<SnapshotPoint>,
 }
 
-/// A committed entry. Only Raft's part is decoded; the commands are still encoded.
+/// A committed log entry. Its index, term and kind are decoded, but the commands in it are still encoded.
 #[derive(Clone, Debug)]
 pub struct CommittedEntry {
     /// The index of the entry.
@@ -358,8 +364,8 @@ pub enum Payload {
         /// The voters and learners after this entry, or the reason why the change was refused. Each member checks the
         /// change when it is committed, and all get the same result.
         verdict: Result<ConfState, Error>,
-        /// The encoded `Command` that requested the change. It is empty for the entry that leaves a joint
-        /// configuration.
+        /// The encoded `Command` that requested the change. It is empty for the second entry of a joint-consensus
+        /// change, which the leader proposes on its own to complete that change.
         change: Bytes,
     },
 }
@@ -377,8 +383,9 @@ pub struct NodeStatus {
     pub is_learner: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
-    /// Whether this is the cluster's only member, and it has applied every write that a client may have seen, including
-    /// writes that removed members acknowledged. Linearizable reads then need no read-index round.
+    /// Whether linearizable reads can skip Raft's read-index round. They can if this is the cluster's only member and
+    /// its store has applied every write that a client may have seen. That includes writes acknowledged by former
+    /// members before their removal.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,

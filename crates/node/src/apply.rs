@@ -43,7 +43,8 @@ pub enum Task<W> {
     Install(SnapshotPoint),
     /// A reader found damage that cannot be repaired record by record. The string describes the damage.
     FoundBroken(String),
-    /// No other member can supply a replacement store. The task is ignored unless the store is in quarantine.
+    /// No other member can supply a replacement for this member's damaged store. If the store is in quarantine, the
+    /// loop reports [`News::NoRepairSource`], which stops the process. Otherwise it ignores this task.
     GiveUpRepair,
     /// Another member sent its copies of records that are broken here.
     RepairRecords {
@@ -52,9 +53,10 @@ pub enum Task<W> {
         /// The sender's copies of the records.
         reply: RecordsReply,
     },
-    /// All records that were found broken are readable again, or are not needed.
+    /// No broken record is left to repair: each one is readable again, or the store no longer needs it.
     RecordsRepaired,
-    /// No other member has the records that are broken here.
+    /// The broken records cannot be repaired one by one: no other member has them, or there are too many. The whole
+    /// store must be replaced.
     RecordsLost,
     /// Work that the driver defines. It runs after all earlier tasks, and is dropped if the store is in quarantine.
     InTurn(W),
@@ -63,7 +65,8 @@ pub enum Task<W> {
 }
 
 impl<W> Task<W> {
-    /// Returns whether this task may run while an entry is only partly applied.
+    /// Returns whether this task may run while the loop is stalled, that is, while a partly applied entry waits for the
+    /// repair of a broken record.
     fn can_overtake(&self) -> bool {
         match self {
             Self::FoundBroken(_)
@@ -80,8 +83,8 @@ impl<W> Task<W> {
 /// The action that the driver must take for a task.
 #[derive(Debug)]
 pub enum Step<W> {
-    /// Call [`ApplyLoop::apply`] for each [`ApplyLoop::next_entry`], report the index from [`ApplyLoop::take_reached`] to the
-    /// node, and call [`ApplyLoop::conclude`].
+    /// Pass each entry from [`ApplyLoop::next_entry`] to [`ApplyLoop::apply`]. Then report the index from
+    /// [`ApplyLoop::take_reached`] to the node, and call [`ApplyLoop::conclude`].
     Apply,
     /// Build a snapshot, and report it to the node.
     BuildSnapshot,
@@ -91,7 +94,7 @@ pub enum Step<W> {
     Own(W),
 }
 
-/// A result of a task that the driver must pass on, log or act on.
+/// An event that occurred during a task. The driver must forward it to the node, log it, or act on it.
 #[derive(Debug)]
 pub enum News {
     /// An input for the node.
@@ -122,8 +125,8 @@ pub enum News {
     /// The store is in quarantine, and no other member can supply a replacement. The process must stop. An operator can
     /// then restore a backup, or keep the readable data with `--force-new-cluster`.
     NoRepairSource,
-    /// The entries that arrived during the quarantine exceed their memory limit. The process must restart, and then
-    /// reads them again from its write-ahead log.
+    /// Committed entries wait in memory while the store is in quarantine, and they have exceeded their size limit. The
+    /// process must restart. It then reads them again from its write-ahead log.
     TooMuchHeld,
 }
 
@@ -146,7 +149,8 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. While [`Self::is_at_rest`] is false, the driver may change it only to carry out a [`Step`].
+    /// The store. While it is untrusted or an entry is partly applied ([`Self::is_at_rest`] is false), the driver may
+    /// change it only to carry out a [`Step`].
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.
@@ -156,7 +160,7 @@ pub struct ApplyLoop<W> {
     /// The reason why no further entry may be applied: the store is damaged, or differs from the majority's.
     /// [`Self::conclude`] takes it, and either stalls the loop or quarantines the store.
     doubt: Option<String>,
-    /// Whether the first of `entries` waits for a broken record.
+    /// Whether the first of `entries` needs a broken record, and waits for that record to be repaired.
     is_stalled: bool,
     /// Tasks that arrived while `is_stalled` was set, and have not run yet.
     postponed: VecDeque<Task<W>>,
@@ -187,7 +191,7 @@ impl<W> ApplyLoop<W> {
         self.held.is_some()
     }
 
-    /// Returns whether an entry waits for a broken record.
+    /// Returns whether an entry needs a broken record, and waits for that record to be repaired.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
@@ -207,12 +211,12 @@ impl<W> ApplyLoop<W> {
         std::mem::take(&mut self.news)
     }
 
-    /// Tells the node whether the store is broken at start-up, and whether it holds a CORRUPT alarm for this member.
-    /// The driver must call this before it applies any entry.
+    /// Reports two facts to the node at start-up: whether the store is broken, and whether the store holds a CORRUPT
+    /// alarm for this member. The driver must call this before it applies any entry.
     ///
-    /// The alarm alone does not prove damage. Alarms are replicated, so a healthy store that replaced this member's
-    /// damaged store before the restart may contain it. The node clears the alarm unless this function also reports the
-    /// store as broken.
+    /// The alarm alone does not prove damage. Alarms are replicated, so if the damaged store was replaced just before
+    /// the restart, the healthy replacement contains the alarm too. The node therefore clears the alarm unless this
+    /// function also reports the store as broken.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -225,8 +229,9 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Returns the next task that was postponed while an entry waited for a broken record, or `None` if the entry still
-    /// waits. The driver must run all postponed tasks before it takes new ones.
+    /// Returns the next task that was postponed while an entry waited for the repair of a broken record. Returns `None`
+    /// if that entry still waits, or if no postponed task is left. The driver must run all postponed tasks before it
+    /// takes new ones.
     pub fn next_postponed(&mut self) -> Option<Task<W>> {
         if self.is_stalled { None } else { self.postponed.pop_front() }
     }
@@ -283,7 +288,8 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Applies the entry that [`Self::next_entry`] returned. Returns `None` if the entry hit damage that another member
-    /// may be able to repair. `is_awaited` says whether a caller on this member waits for the result of a command id.
+    /// may be able to repair. `is_awaited` takes a command's id, and returns whether a caller on this member waits for
+    /// that command's result.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -306,8 +312,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Passes on the parts of an entry's outcome that concern the node, and stops the loop if this member's digest
-    /// differs from the majority's.
+    /// Forwards the relevant parts of an entry's outcome to the node. If the outcome shows that this member's digest
+    /// (the hash of its data) differs from the majority's, no further entry is applied.
     fn report_outcome(&mut self, outcome: &Outcome) {
         if let Some((index, digest)) = outcome.digest_asked {
             self.notify_node(Input::DigestAsked { index, digest });
@@ -338,8 +344,9 @@ impl<W> ApplyLoop<W> {
         self.doubt.as_deref()
     }
 
-    /// Handles the problem that [`Self::apply`] recorded, if any: stalls the loop if an entry is partly applied, and
-    /// otherwise quarantines the store. The driver calls this after it has answered the callers of the earlier entries.
+    /// Acts on any damage that [`Self::apply`] found. If an entry is partly applied, the loop stalls until the broken
+    /// record is repaired. Otherwise the store goes into quarantine. The driver calls this after it has answered the
+    /// callers of the entries that were applied successfully.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
@@ -412,8 +419,9 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Reports that the driver has replaced the store with a snapshot, and queues the entries that waited during a
-    /// quarantine. The driver then applies them as for [`Step::Apply`].
+    /// The driver calls this after it has replaced the store with a snapshot. The loop notifies the node, and queues
+    /// any entries that it held back while the old store was in quarantine. The driver then applies them as for
+    /// [`Step::Apply`].
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;
