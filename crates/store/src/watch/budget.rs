@@ -4,16 +4,17 @@
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Limit on the events that are offered to watchers while the hub's lock is held once. An event counts once for each
-/// watcher. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
+/// Maximum number of events that are offered to watchers between taking the hub's lock and releasing it. An event
+/// counts once for each watcher. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
 /// Bounds the memory that stalled clients hold. A client counts as stalled if it takes nothing from its stream's queue
 /// while the hub adds more than this many bytes to all queues together. The hub then drops that *stale* queue.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
-/// The hub checks for stale queues each time this many bytes have been queued.
+/// Each time this many more bytes have been queued for watchers, the hub looks for clients that have stopped reading,
+/// and drops their queues.
 const CHECK_BYTES: u64 = 16 << 20;
 
-/// The size of a revision.
+/// The number of events in one revision, and their total size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RevisionSize {
     pub(super) events: usize,
@@ -28,7 +29,8 @@ pub(super) struct Budget {
     promised: usize,
     /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,
-    /// Value of `queued_bytes` at the last check for stale queues.
+    /// Value of `queued_bytes` when the hub last looked for clients that have stopped reading
+    /// (`Registry::sweep_stale`).
     checked_at: u64,
 }
 
@@ -37,9 +39,9 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Counts `events` events that are about to be offered to one watcher, and returns whether that is allowed. It is
-    /// allowed if fewer than `PROMISED_MAX` events were counted before this call since the hub's lock was taken. So the
-    /// first watcher gets its revision, however large that is.
+    /// Adds `events` to the number of events offered to watchers since the hub's lock was taken. Returns whether the
+    /// caller may offer them, which it may if that number was below `PROMISED_MAX` before the addition. So the first
+    /// call always succeeds, and even a huge revision reaches at least one watcher.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;

@@ -37,9 +37,9 @@ const KEYS_BYTES: usize = 1 << 20;
 /// Number of past events that are handed to the watchers of ranges before the registry's lock is released. It is
 /// exceeded only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher that is catching up is *dense* if it matches at least one in this many of the records that were read for
-/// it. Reading the log for that watcher alone then wastes little, so it need not wait for the scan that far-behind
-/// watchers share.
+/// Decides which watchers are *dense*: a dense watcher matches at least 1 in `SPARSE` of the records last read for it.
+/// Reading the log for such a watcher alone wastes little. So it gets its own reads, and does not wait for the scan of
+/// the log that far-behind watchers share.
 const SPARSE: usize = 16;
 
 /// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
@@ -60,7 +60,7 @@ impl Near {
 /// One of the watchers that `read_together` serves with a single read of the revision log.
 struct Sharer<'a> {
     near: &'a Near,
-    /// Number of events of the piece that were queued for the watcher.
+    /// Number of events from this read that were queued for the watcher.
     given: usize,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct SharedScan {
 enum Step {
     /// Read the revisions from `from` to `to`, inclusive.
     Read { from: i64, to: i64 },
-    /// Read nothing in this turn, because watchers are still joining or leaving the shared scan.
+    /// Read nothing now, but call `Registry::board` again: watchers are still joining or leaving the shared scan.
     Wait,
     /// Do nothing, because no watcher needs the shared scan.
     Rest,
@@ -93,7 +93,7 @@ enum Fate {
     Stuck,
     /// The watchers are cancelled, because the store is damaged.
     Broken,
-    /// The watchers retry.
+    /// The watchers retry, because a snapshot replaced the store during the read.
     Again,
 }
 
@@ -107,8 +107,8 @@ impl WatchHub {
             registry.sweep()
         });
 
-        // Collect the wake callbacks and call them only after `work_near` or `work_far` has returned. A stream then
-        // takes all the events that the call queued in one batch.
+        // Collect the callbacks that wake streams, and call them only after `work_near` or `work_far` has returned. A
+        // stream then finds all its new events at once, instead of being woken for a few at a time.
         let mut woken = Vec::new();
         let near = self.work_near(&mut recent, &mut woken);
         woken.drain(..).for_each(|wake| wake());
@@ -188,8 +188,8 @@ impl WatchHub {
         }
     }
 
-    /// Reads a piece of the log that starts at `from`, the revision that the first watcher needs. Hands its events to
-    /// all `waiting` watchers that need a part of it.
+    /// Reads a bounded piece of the log from revision `from` on, which is where the first of the `waiting` watchers
+    /// continues. The one read serves every watcher in `waiting` whose next revision lies within the piece.
     fn read_together(&self, waiting: &[Near], from: i64, to: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
         let reached = from..from.saturating_add(history::RECORDS_MAX as i64);
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
@@ -240,10 +240,12 @@ impl WatchHub {
         // The watchers that remain in `together` got all their events from this piece. Mark them as synced, or queue
         // them for the history after the piece.
         self.with_quietly(woken, |registry| {
-            // The piece may end before the first revision that a watcher needs. The filter skips such a watcher, so it
-            // keeps its place in the queue for a later read. The exception is a piece that reaches the newest revision
-            // (`is_end`): the watcher then needs a revision that does not exist yet, for example because a snapshot
-            // replaced the store. It has nothing to catch up on, so `leave_near` marks it as synced.
+            // If the piece ends before the first revision that a watcher needs, the filter below skips that watcher. It
+            // keeps its place among the waiting watchers, and a later read serves it.
+            //
+            // No watcher is skipped if the piece reaches the newest revision (`is_end`), because there is nothing more
+            // to read. A watcher can need an even later revision, for example after a snapshot replaced the store.
+            // `leave_near` marks it as synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
@@ -360,18 +362,19 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // Suspend the watcher only if the repair is still outstanding, or nothing would resume it. A repair first
-            // clears the store's `corrupt` flag, and then takes the registry's lock to call `resume_after_repair`. The
-            // caller read `is_corrupt` under that lock, so if it is true, that call is still to come.
+            // Only `resume_after_repair` wakes a `Stuck` watcher, so a watcher that became `Stuck` after that call
+            // would wait forever. A repair first clears the store's `corrupt` flag, and then takes the registry's lock
+            // to make that call. Our caller read `is_corrupt` under the same lock, so if it is true, the call is still
+            // to come.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
     }
 
-    /// Adds waiting watchers to the shared scan if its next piece contains the first revision that they need. Returns
-    /// the scan's next action.
+    /// Prepares the next read of the scan of the log that far-behind watchers share, and returns what to do. A waiting
+    /// watcher joins the scan here if the next revision that it needs is among those about to be read.
     fn board(&mut self, is_corrupt: bool) -> Step {
-        // After a failed read, the watchers leave the shared scan, one batch per turn.
+        // After a failed read, all watchers leave the shared scan, at most `BATCH` of them per call.
         if let Some(fate) = self.pass.fate {
             for _ in 0..BATCH {
                 let Some(address) = self.lists.passing.pop_first() else {
@@ -403,9 +406,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most `BATCH` watchers join the scan per turn. If more are waiting, the read stops just before the revision
-        // that the next one needs. Otherwise the scan would pass that revision, and the watcher would have to wait for
-        // the next scan.
+        // At most `BATCH` watchers join the scan per call. If more are waiting, shorten the read so that it ends just
+        // before the revision needed by the first watcher left out. That watcher can then join in a later call. If the
+        // scan passed its revision, it would have to wait for a whole new scan.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

@@ -37,8 +37,9 @@ impl EventRecord {
         }
     }
 
-    /// Marks the event as queued, and returns the bytes of memory that this adds. All queues share one copy of the
-    /// event, so only the first call counts it, with an estimate for its encoded forms. Later calls return 0.
+    /// Marks the event as queued, and returns how many bytes of memory queueing it costs. All queues share one copy of
+    /// the event, so only the first call returns its size, plus an estimate for its cached encodings. Later calls
+    /// return 0.
     pub(super) fn note_queued(&self) -> usize {
         if self.was_queued.load(Relaxed) {
             return 0;
@@ -76,9 +77,9 @@ impl EventRecord {
 
     /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
     pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
-        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. A
-        // put also creates the key if the same transaction deleted it first, although the key had a value at the
-        // revision before.
+        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. The
+        // lookup at `main - 1` alone cannot detect a creation: a transaction may delete a key and then put it again.
+        // That put creates the key, yet the lookup would find the old value.
         let has_previous = previous && !self.is_creation();
         let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))

@@ -22,7 +22,7 @@ pub(super) const RECORDS_MAX: usize = 4_096;
 pub(super) struct Piece {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
-    /// The revision at which the next piece starts. This piece covers all requested revisions below it.
+    /// The revision at which the next read must start. `events` is complete for the requested revisions below it.
     pub(super) next: i64,
 }
 
@@ -62,8 +62,9 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
     })
 }
 
-/// Returns the leading `versions` up to revision `to` that fit into a piece, and the revision at which the next piece
-/// starts. Only these versions are copied, however many the key has.
+/// Selects the versions of a key for one read of history: from the start of `versions` up to revision `to`, or until
+/// `RECORDS_MAX` or `bytes_max` is reached. Also returns the revision at which the next read must start. The remaining
+/// versions are not visited, so a key with a long history costs no more.
 fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.take_while(|version| version.main <= to) {

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A watcher's events count as large from this total size on, including the previous values if it asked for them.
+/// If a batch of events for one watcher has at least this many bytes, it may be sent as `LargeEvents`, which encodes
+/// one event at a time. Previous values count towards the size if the watcher asked for them.
 const LARGE_BYTES: usize = 8 << 20;
 
 /// A large batch of events for one watcher, which are encoded one at a time as they are sent. The encoded bytes are not

@@ -14,12 +14,13 @@ use std::collections::BTreeSet;
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
-    /// The watcher was synced until an event could not be queued for it, because its stream's queue was full or the hub
-    /// had reached its limit on events per hold of the lock (`Budget::promise`). It stays in the `synced` list until
-    /// `Registry::sweep` queues it for history.
+    /// The watcher has just fallen behind: a new event could not be queued for it. Either its stream's queue was full,
+    /// or the hub had offered too many events since it took its lock (`Budget::promise`). The watcher stays in
+    /// `Lists::synced` until `Registry::sweep` schedules a read of the history that it missed.
     Fallen(i64),
-    /// The watcher is in the *near queue*, whose watchers get their next read of history in order of arrival. It
-    /// watches a single key, is only slightly behind, matches many of the records read for it, or was `Parked` before.
+    /// The watcher waits for a read of history in `Lists::near`, which is served first come, first served. A watcher
+    /// waits here, and not at `Far`, if it watches a single key, is only slightly behind, matches many of the records
+    /// read for it, or has just left `Parked`.
     Near { from: i64, turn: u64 },
     /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
     Far(i64),
@@ -27,7 +28,7 @@ pub(super) enum Stage {
     Scanning,
     /// The watcher waits for room in its stream's queue. It is listed in `Stream::parked`.
     Parked { from: i64, turn: u64 },
-    /// The watcher's next record is broken, and the watcher waits for the repair.
+    /// The next record that the watcher needs cannot be read from disk. The watcher waits until the record is repaired.
     Stuck(i64),
     /// The watcher gets no more events. If the hub ended it, an `Item::End` in its stream's queue tells the client why.
     Ended,

@@ -63,8 +63,8 @@ struct Shared {
 #[derive(Clone, Copy, Debug)]
 pub struct StreamLimits {
     /// Limit on the bytes of events that are queued for a slow client. Beyond it, the stream's watchers fall behind and
-    /// read from history when the client is ready again. A revision is never split, so the last revision in the queue
-    /// may exceed the limit.
+    /// read from history when the client is ready again. A revision is never split, so its remaining events are still
+    /// queued after the limit is reached.
     pub queue_bytes_max: usize,
     /// Maximum number of watchers on the stream.
     pub watchers_max: usize,
@@ -73,7 +73,8 @@ pub struct StreamLimits {
 /// The parameters with which a client creates a watcher.
 #[derive(Clone, Debug)]
 pub struct WatchSpec {
-    /// The id that the client chose, above 0. If it is 0, the stream assigns the next free id, counting from 0.
+    /// The watcher's id within its stream. A client may choose a positive id. The value 0 asks the stream to assign the
+    /// next unused id; assigned ids start at 0.
     pub watch_id: i64,
     /// The keys to watch.
     pub range: KeyRange,
@@ -143,8 +144,8 @@ pub enum Delivery {
     },
 }
 
-/// A handle with which a background thread reads history for the watchers that are behind. It does not keep the store
-/// open.
+/// A handle with which a background thread reads history for the watchers that are behind. It holds only weak
+/// references, so it does not keep the store open.
 pub struct HistoryReader {
     core: Weak<Core>,
     shared: Weak<Shared>,
@@ -218,8 +219,9 @@ impl WatchHub {
         self.shared.registry.lock().watchers() > 0
     }
 
-    /// Publishes all changes up to `revision`. `events` is `None` if no watcher existed when the changes were applied.
-    /// Watchers that were created since then read these changes from history.
+    /// Publishes all changes up to `revision`. The caller passes `None` if it built no events, because no watcher
+    /// existed when it applied the changes. A watcher that was created in the meantime then reads the changes from
+    /// history.
     pub(crate) fn publish(&self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         self.with(|registry| registry.publish(revision, events));
     }

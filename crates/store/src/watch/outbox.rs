@@ -17,12 +17,13 @@ use std::sync::Arc;
 /// disk again when the client is ready. Live events may have a higher limit (`StreamLimits`), because all streams share
 /// one copy of each.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
-/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
-/// all events of a revision or none, so a revision can overfill the queue; this constant bounds by how much. The first
-/// watcher that accepts the revision is exempt, or a revision above this size could never be delivered.
+/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. The queue's
+/// usual limit is checked only at a watcher's first event of a revision, so a revision can overfill the queue. This
+/// constant bounds the excess. It does not apply to the first watcher that gets the revision, since a larger revision
+/// could otherwise never be delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
-/// Capacity that an empty queue keeps, in items.
+/// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
 const KEPT_ITEMS_MAX: usize = 64;
 
 /// A message that is queued for a watcher.
@@ -62,8 +63,8 @@ pub(super) enum Given {
     /// The watcher is gone, or is not at the `Stage` that the caller expected. For example, a watcher that has fallen
     /// behind refuses a live event, and reads it from history later.
     Elsewhere,
-    /// The stream's queue is full, or `Budget::promise` refused more events for this hold of the hub's lock. The
-    /// watcher must later read history from this event's revision on.
+    /// The event was refused: the stream's queue is full, or the hub has offered too many events since it took its lock
+    /// (`Budget::promise`). The watcher must later read history from this event's revision on.
     Full,
 }
 
@@ -71,7 +72,8 @@ pub(super) enum Given {
 #[derive(Default)]
 struct CurrentRevision {
     main: i64,
-    /// Upper bound of the bytes that it adds to the queue: its size, times the number of watchers that accepted it.
+    /// Upper bound of the bytes that the revision adds to the queue: the size of all its events, times the number of
+    /// this stream's watchers that get it.
     promised_bytes: usize,
 }
 
@@ -88,9 +90,10 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The total bytes ever queued for all streams ([`Budget::now`]) when this stream last took from its queue. If that
-    /// total grows far beyond this value, the client counts as stalled. `give` also updates it while the queue holds
-    /// only the revision that is being added.
+    /// Used to detect a client that has stopped reading. [`Budget::now`] counts the bytes ever queued for all streams,
+    /// and this is its value when this stream last took from its queue. If the counter gets far ahead of this value,
+    /// the hub drops the queue. `give` also updates this field while the queue is empty or holds only the revision
+    /// being added.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -229,9 +232,9 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits the events that are offered while the hub's lock is held, and thus how long it is held. At
-        // the watcher's first event of a revision, count all events of that revision that could match its range. Do so
-        // before applying its filters, because an event that is filtered out takes time as well.
+        // `budget` limits how many events are offered to watchers before the hub's lock is released. Charge it once for
+        // each watcher and revision, with all events of the revision that could match the watcher's range. Charge it
+        // before applying the watcher's filters, because an event that is filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -246,7 +249,8 @@ impl Stream {
             return Given::Unwanted;
         }
 
-        // At the first event of a revision, the watcher accepts either the whole revision or none of it.
+        // This is the watcher's first event of the revision, so check the queue's limits now. If they allow this event,
+        // the rest of the revision is queued without further checks.
         if watcher.taking != event.main {
             if self.revision.main != event.main || self.queue.is_empty() {
                 self.revision = CurrentRevision { main: event.main, promised_bytes: 0 };
@@ -270,9 +274,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue is empty or holds only the revision that is being added, so the stream has had no chance to
-            // take from it. Update `moved_at`, or a huge revision would make the client look stalled, and
-            // `Registry::sweep_stale` would drop the queue.
+            // The queue is empty or holds only the revision that is being added, so the client is not late. Record it
+            // as having just read (`moved_at`). Otherwise the bytes of one huge revision would make it look stalled,
+            // and `Registry::sweep_stale` would drop its queue.
             self.moved_at = budget.now();
         }
 
@@ -289,9 +293,9 @@ impl Stream {
         }
     }
 
-    /// Takes items from the queue until they reach `bytes_max`, and then the rest of the current revision. `bytes_max`
-    /// bounds memory: all streams share one copy of a queued event, but each stream copies the events that it takes
-    /// into its own response.
+    /// Takes items from the queue until their size reaches `bytes_max`, and then the rest of the current revision. The
+    /// limit is needed because taking costs memory: all streams share one copy of a queued event, but each stream
+    /// copies the events that it takes into its own response.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);
@@ -333,8 +337,8 @@ impl Stream {
         taken
     }
 
-    /// Drops all queued items except the notices that a watcher has ended. Returns a map from watch id to the first
-    /// lost revision, for the watchers that lost events and have not ended.
+    /// Empties the queue, except for `Item::End` items. Returns the watchers that must read their dropped events again,
+    /// as a map from watch id to the first dropped revision. Watchers that have ended are left out.
     pub(super) fn drop_events(&mut self) -> BTreeMap<i64, i64> {
         let mut lost = BTreeMap::new();
         for queued in std::mem::take(&mut self.queue) {

@@ -19,11 +19,12 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Maximum number of pieces in the cache.
 const PIECES_MAX: usize = 4;
 
-/// The result of [`Recent::read`]: the requested revisions within a [`Piece`] of history, which may hold others too.
+/// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
+/// caller asked for, so `events` selects the requested ones.
 pub(super) struct Part {
     piece: Arc<Piece>,
     events: Range<usize>,
-    /// The revision at which the next read starts. This part covers all requested revisions below it.
+    /// The revision at which the next read must start. The events are complete for the requested revisions below it.
     pub(super) next: i64,
 }
 
@@ -44,8 +45,8 @@ struct Cached {
 /// An LRU cache of the results of recent reads from the revision log.
 #[derive(Default)]
 pub(super) struct Recent {
-    /// The number of installed snapshots ([`Core::installs`]) when the pieces were read. If it changes, the pieces
-    /// belong to a store that was replaced, and are dropped.
+    /// The number of snapshots that the store had installed ([`Core::installs`]) when the cached history was read. If
+    /// that number changes, a snapshot has replaced the store, and `read` clears the cache.
     installs: u64,
     /// The pieces, least recently used first.
     pieces: VecDeque<Cached>,
@@ -73,9 +74,9 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache the piece only if it is full, that is, if the read stopped before `to` at its limit on bytes or
-                // records. Any other piece usually ends at the newest revision. It would soon be incomplete, because
-                // later reads also need the revisions that are written in the meantime.
+                // Cache the piece only if the read stopped before `to`, at its limit on bytes or records. A read that
+                // reached `to` usually ends at the newest revision. Its result is not worth caching, because later
+                // reads also need the revisions that are written in the meantime.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

@@ -30,8 +30,9 @@ const NEAR_REVISIONS: i64 = 4_096;
 /// stream takes from its queue.
 const UNPARKED: usize = 256;
 
-/// Watchers that have fallen behind or whose stream is closed stay in the `synced` list until a sweep removes them, so
-/// `publish` visits them in vain. After this many wasted visits in one call, `publish` removes them itself.
+/// Limit on wasted work in one call of `publish`. A watcher that has fallen behind, or whose stream is closed, stays in
+/// `Lists::synced` until `Registry::sweep` removes it. Until then, `publish` visits it for each matching event, to no
+/// effect. After this many such visits, `publish` removes these watchers itself.
 const WASTED_VISITS_MAX: usize = 1 << 20;
 
 /// One watcher.
@@ -46,19 +47,21 @@ pub(super) struct Watcher {
     /// The last revision of which an event was queued for this watcher. Further events of that revision are queued even
     /// if the stream's queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// The last revision whose events `Stream::give` counted for this watcher against the limit on events per hold of
-    /// the lock (`Budget::promise`). This field keeps it from counting them again at each event of that revision.
+    /// The last revision that was charged to the hub's `Budget` for this watcher. The budget limits how many events are
+    /// offered before the hub's lock is released. `Stream::give` charges a whole revision at its first event, and uses
+    /// this field to avoid charging it again at the following events.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
-    /// The published revision when the watcher last caught up. Once its queued items are sent, the watcher has all
-    /// events up to this revision, which may be later than its last event.
+    /// The value of `Registry::published` when the watcher last caught up. Once its queued items are sent, the watcher
+    /// has all events up to this revision, even if its last event is older.
     pub(super) reached: i64,
-    /// Whether an event was sent to the watcher in the current progress interval.
+    /// Whether an event was sent to the watcher since the last `Registry::interval_passed`. If so, the watcher needs no
+    /// periodic progress notification.
     pub(super) active: bool,
 }
 
-/// The watchers of a closed stream that are still in the lists.
+/// A closed stream and those of its watchers that `Registry::sweep` has yet to remove from `Registry::lists`.
 struct ClosedStream {
     stream: u64,
     watchers: BTreeMap<i64, Watcher>,
@@ -71,13 +74,13 @@ pub(super) struct Registry {
     pub(super) published: i64,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) lists: Lists,
-    /// Watchers that have just fallen behind (`Stage::Fallen`), and that the sweep has yet to queue for history. An
-    /// entry may be outdated, so the sweep checks the watcher's stage again.
+    /// Watchers that have just fallen behind (`Stage::Fallen`). `sweep` later schedules a read of history for each. It
+    /// checks the watcher's stage again, because the stage may have changed since the entry was added.
     fallen: Vec<Address>,
-    /// Closed streams whose watchers the sweep has yet to remove from the lists.
+    /// Closed streams whose watchers are still in `lists`. `sweep` removes them in batches.
     closed: Vec<ClosedStream>,
-    /// Ids of streams that have stopped taking from their queues (see `Budget::is_stale`). The sweep will drop these
-    /// queues.
+    /// Ids of streams whose clients have stopped reading (see `Budget::is_stale`). `sweep` drops their queued events to
+    /// free memory.
     stale: Vec<u64>,
     pub(super) budget: Budget,
     watchers: usize,
@@ -127,7 +130,7 @@ impl Registry {
         id
     }
 
-    /// Closes a stream. [`Self::sweep`] later removes its watchers from the lists.
+    /// Closes a stream. Its watchers stay in `self.lists` until [`Self::sweep`] removes them, in batches.
     pub(super) fn close(&mut self, stream: u64) {
         if let Some(closed) = self.streams.remove(&stream)
             && !closed.watchers.is_empty()
@@ -138,8 +141,8 @@ impl Registry {
         }
     }
 
-    /// Wakes the history reader. If there is no history reader, wakes `stream`, which does the work when it is next
-    /// asked for events.
+    /// Wakes the thread that reads history for watchers that are behind. If the hub has no such thread, wakes `stream`
+    /// instead, which then reads the history itself in `WatchStream::next`.
     fn wake_history_reader(&mut self, stream: u64) {
         if let Some(history_reader) = &self.history_reader {
             if !std::mem::replace(&mut self.is_history_reader_woken, true) {
@@ -175,8 +178,8 @@ impl Registry {
         let address = Address { stream: stream_id, watch_id: spec.watch_id };
         let generation = self.next_generation;
         self.next_generation += 1;
-        // `Ended` is only a placeholder. That stage belongs to no list, so `set_stage` has nothing to undo when the
-        // watcher gets its real stage below.
+        // `Ended` is only a placeholder until `set_stage` gives the watcher its real stage below. `set_stage` first
+        // removes a watcher from the list of its old stage, and `Ended` has no such list.
         let stage = Stage::Ended;
         let watcher =
             Watcher { spec, generation, stage, first, taking: 0, visiting: 0, queued: 0, reached: 0, active: false };
@@ -207,8 +210,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // At its new stage, the watcher may be offered the same revision again. Resetting `visiting` makes
-        // `Stream::give` count those events again towards the limit on events per hold of the lock.
+        // At its new stage, the watcher may be offered the same revision again. Forget that this revision was charged
+        // to `self.budget`, so that `Stream::give` charges the repeated work too.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -231,14 +234,14 @@ impl Registry {
         }
     }
 
-    /// Queues a watcher for the history from revision `from` on.
+    /// Schedules a watcher to read history from revision `from` on.
     pub(super) fn line_up(&mut self, address: Address, from: i64) {
         self.line_up_for(address, from, false);
     }
 
-    /// Queues a watcher for the history from revision `from` on. `is_dense` means that the watcher matches many of the
-    /// records that are read for it. Such a watcher does not wait for the shared scan of the log (`Stage::Far`),
-    /// however far behind it is.
+    /// Schedules a watcher to read history from revision `from` on. `is_dense` means that the watcher matched many of
+    /// the records that were last read for it. Such a watcher does not wait for the shared scan of the log
+    /// (`Stage::Far`), however far behind it is.
     pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
@@ -256,13 +259,15 @@ impl Registry {
         self.wake_history_reader(address.stream);
     }
 
-    /// Parks a watcher until its stream next takes from the queue. The watcher then resumes at revision `from`.
+    /// Suspends a watcher until its stream's queue has room again. `unpark` then resumes the watcher at revision
+    /// `from`.
     pub(super) fn park(&mut self, address: Address, from: i64) {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // A parked watcher resumes only in `Registry::take`, which its stream calls after a wake-up. The stream's queue
-        // may be empty, if it was `Budget::promise` that refused the event. Nothing else would then wake the stream.
+        // Wake the stream, so that it calls `Registry::take`, the only caller of `unpark`. Queued events would wake it
+        // too, but there may be none: a watcher is also parked when the hub has offered too many events since it took
+        // its lock (`Budget::promise`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -325,8 +330,8 @@ impl Registry {
                 });
 
                 // From time to time, wake the history reader so that it runs `sweep_stale`, which drops the queues of
-                // stalled clients. The argument is the stream to wake if there is no history reader. No stream has id
-                // 0, so none is woken.
+                // stalled clients. The argument names a stream to wake instead if the hub has no history reader. That
+                // is not needed here, so pass 0, which is no stream's id.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -337,14 +342,14 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    /// Queues one event for the watchers of its key that are synced. Returns the number of visits that were wasted on
-    /// watchers that have fallen behind or whose stream is closed.
+    /// Queues one event for the synced watchers of its key. `Lists::synced` may still hold watchers that have fallen
+    /// behind or whose stream is closed. Returns how many of those were visited, to no effect.
     fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
         let fallen_before = fallen.len();
         let mut wasted = 0;
         lists.synced.visit(&event.key(), &mut |address| {
-            // The watchers of a closed stream stay in the list until a sweep removes them.
+            // The stream may be closed: its watchers stay in `lists.synced` until `Registry::sweep` removes them.
             let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
             match stream.give(address.watch_id, event, revision, Stage::Synced, budget) {
                 Given::Taken => stream.wake_once(woken),
@@ -367,7 +372,7 @@ impl Registry {
         wasted
     }
 
-    /// Removes all watchers from the `synced` list that have fallen behind or whose stream is closed.
+    /// Cleans up `Lists::synced`: removes every watcher that has fallen behind or whose stream is closed.
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {
@@ -410,9 +415,9 @@ impl Registry {
         }
     }
 
-    /// Does one batch of deferred cleanup. It queues the watchers that have just fallen behind for history, removes the
-    /// watchers of closed streams from the lists, and drops the queues of stalled clients. Returns whether there may be
-    /// more to do.
+    /// Does one batch of deferred cleanup. It schedules reads of history for watchers that have just fallen behind,
+    /// removes the watchers of closed streams from `self.lists`, and drops the queues of clients that have stopped
+    /// reading. Returns whether there may be more to do.
     pub(super) fn sweep(&mut self) -> bool {
         let mut left = BATCH;
         while left > 0
@@ -429,9 +434,9 @@ impl Registry {
         left < BATCH
     }
 
-    /// Drops the queues of stalled clients. A watcher that loses events is parked, and reads them from history once its
-    /// client continues. `left` is the number of watchers that this sweep may still process. Returns the unused part of
-    /// `left`.
+    /// Drops the queued events of clients that have stopped reading. The affected watchers are suspended (`park`), and
+    /// read those events from history once their client continues. `left` limits the work, as a number of watchers.
+    /// Returns the unused part of `left`.
     fn sweep_stale(&mut self, mut left: usize) -> usize {
         if self.stale.is_empty() && self.budget.is_check_due() {
             self.budget.note_check();
@@ -445,8 +450,8 @@ impl Registry {
             left -= 1;
             let found = self.streams.get_mut(&id).filter(|stream| self.budget.is_stale(stream.moved_at));
             let Some(stream) = found else { continue };
-            // `left` counts watchers whose stage is changed. Dropping a queued item is far cheaper than that, so 64
-            // items count as one watcher.
+            // `left` is the remaining work limit, where moving one watcher to another stage costs 1. Dropping a queued
+            // item is far cheaper, so 64 items cost 1.
             left = left.saturating_sub(stream.waiting() / 64);
             for (watch_id, from) in stream.drop_events() {
                 left = left.saturating_sub(1);
@@ -458,7 +463,7 @@ impl Registry {
         left
     }
 
-    /// Removes at most `left` watchers of closed streams from the lists. Returns the unused part of `left`.
+    /// Removes at most `left` watchers of closed streams from `self.lists`. Returns the unused part of `left`.
     fn sweep_closed(&mut self, mut left: usize) -> usize {
         while left > 0
             && let Some(ClosedStream { stream, watchers }) = self.closed.last_mut()
@@ -475,9 +480,9 @@ impl Registry {
         left
     }
 
-    /// Queues a progress notification for each `progress_notify` watcher of a stream that is synced and was sent no
-    /// event during the last interval. One call checks [`BATCH`] watchers with ids above `after`. Returns the `after`
-    /// for the next call, or `None` when all are checked.
+    /// Queues periodic progress notifications on a stream. A watcher gets one if it asked for `progress_notify`, is
+    /// synced, and was sent no event during the last interval. One call checks [`BATCH`] watchers with ids above
+    /// `after`. Returns the `after` for the next call, or `None` when all are checked.
     pub(super) fn interval_passed(&mut self, stream_id: u64, after: Option<i64>) -> Option<i64> {
         let published = self.published;
         let stream = self.streams.get_mut(&stream_id)?;
@@ -508,8 +513,9 @@ impl Registry {
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
-                // Use `Stage::Near` however far behind the watcher is, so that it continues soon. At `Stage::Far`, it
-                // would have to wait for a new shared scan of the log each time it fills its stream's queue.
+                // Use `Stage::Near`, which is served in order of arrival, even if the watcher is far behind. A watcher
+                // at `Stage::Far` waits for a scan of the log that it shares with others. It would have to wait for a
+                // new scan each time it fills its stream's queue.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.wake_history_reader(stream_id);
             }

@@ -1,4 +1,5 @@
-//! Counts the hub's steps in tests, so that they can check how its cost grows. Outside tests the counter does nothing.
+//! A counter of the watch hub's basic operations. Tests use it to check how the hub's cost grows with the load, without
+//! measuring time. Outside tests it does nothing.
 
 #[cfg(test)]
 thread_local! {

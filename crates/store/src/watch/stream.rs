@@ -39,7 +39,7 @@ struct Taken {
     end: Option<End>,
 }
 
-/// The items that one call takes from the queue under the hub's lock.
+/// The result of `Registry::take`: the items that were removed from a stream's queue, grouped by watch id.
 #[derive(Default)]
 struct Taking {
     watchers: BTreeMap<i64, Taken>,
@@ -68,9 +68,9 @@ impl WatchStream {
 
     /// Requests a [`Delivery::Progress`].
     ///
-    /// If every watcher already has all its events, this call returns the reply, and the caller must send it before it
-    /// does anything else with the stream. Otherwise the client could apply the reply to a watcher that was created
-    /// later and still lacks events.
+    /// If every watcher already has all its events, this call returns the reply. The caller must send it before it does
+    /// anything else with the stream. The client applies the reply to all its watchers, so a delayed reply could also
+    /// cover a newly created watcher that still lacks events.
     ///
     /// If some events are outstanding, this call returns `None`, and [`Self::next`] returns the reply once all watchers
     /// have caught up. Requests that wait at the same time share that reply. As in etcd, there is no reply if the
@@ -116,9 +116,9 @@ impl WatchStream {
         self.next_with_large(bytes_max, &|_| false).1
     }
 
-    /// Works like [`Self::next`], but returns large events separately and not yet encoded. This applies to the watchers
-    /// for which `takes_parts` returns true, which are those that accept fragmented responses. The caller must send the
-    /// large events before the deliveries.
+    /// Works like [`Self::next`], but returns a watcher's events separately and not yet encoded if their total size is
+    /// large. It does so only if `takes_parts` returns true for the watch id, which means that the watcher accepts
+    /// fragmented responses. The caller must send the large events before the deliveries.
     pub fn next_with_large(
         &self,
         bytes_max: usize,
@@ -154,9 +154,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // If this batch also holds the watcher's `End` item, `Registry::take` has already removed the
-                        // watcher, and `stop_at` returns `None`. The client must still learn that the watcher ended, so
-                        // send `Broken` in that case too.
+                        // `stop_at` returns `Broken` if it cancels the watcher, and `None` if the watcher waits for a
+                        // repair. It also returns `None` if the watcher had already ended (`taken.end`), because
+                        // `Registry::take` has removed it. The client must still learn of that end, so send `Broken`.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -192,9 +192,9 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // Suspend the watcher only if the repair is still outstanding, or nothing would resume it. A repair first
-            // clears `corrupt`, and then takes the registry's lock to call `resume_after_repair`. That lock is held
-            // here, so if `corrupt` is set, that call is still to come.
+            // Only `resume_after_repair` wakes a `Stuck` watcher, so a watcher that became `Stuck` after that call
+            // would wait forever. A repair first clears `corrupt`, and then takes the registry's lock to make that
+            // call. The lock is held here, so if `corrupt` is set, the call is still to come.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -219,9 +219,9 @@ impl Registry {
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
-                    // Choose the revision for the response header, normally that of the last event. As in etcd, the
-                    // response that completes a watcher's catch-up has at least the revision that the store had when
-                    // the watcher caught up (`reached`).
+                    // Choose the revision for the response header, normally that of the last event. If nothing more is
+                    // queued for the watcher, raise it to `reached`, the store's revision when the watcher last caught
+                    // up with history. etcd reports that revision too.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -239,7 +239,8 @@ impl Registry {
         }
         self.unpark(stream_id);
 
-        // Wake the stream again if it has more to do. Otherwise a pending progress request may get its reply.
+        // Wake the stream again if items remain in its queue, or if it must read history itself. Otherwise, answer a
+        // pending progress request, provided that no watcher is behind.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
         let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
         taking.must_work = self.history_reader.is_none() && waits_for_history;
@@ -247,9 +248,9 @@ impl Registry {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
-            // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
-            // After a reconnect, a client resumes all its watchers from the revision in the reply. A watcher with a
-            // future start revision would then get events from before that start.
+            // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision. In
+            // the second case a reply would do harm. After a reconnect, the client resumes all its watchers from the
+            // revision in the reply, so that watcher would get events from before its start.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }
