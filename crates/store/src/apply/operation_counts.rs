@@ -6,10 +6,11 @@
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::command::Operation;
 
-/// The name of a kind, and a function that checks whether an operation is of that kind.
+/// A kind of command: its name in metrics, and a function that checks whether an operation is of that kind.
 type Kind = (&'static str, fn(&Operation) -> bool);
 
-/// All kinds, indexed by their number. The most frequent kinds come first.
+/// All kinds of commands. An index into this array identifies a kind. `OperationCounts::count` takes the first kind
+/// that matches, so the most frequent kinds come first.
 const ALL: [Kind; 23] = [
     ("Put", |operation| matches!(operation, Operation::Put(_))),
     ("DeleteRange", |operation| matches!(operation, Operation::DeleteRange(_))),
@@ -18,7 +19,8 @@ const ALL: [Kind; 23] = [
     ("LeaseGrant", |operation| matches!(operation, Operation::LeaseGrant(_))),
     ("LeaseRevoke", |operation| matches!(operation, Operation::LeaseRevoke(_) | Operation::LeaseExpire(_))),
     ("LeaseRenew", |operation| matches!(operation, Operation::LeaseRenew(_))),
-    // A command that only lists the alarms serves as a no-op, for example in health checks. So it counts as `Other`.
+    // A command that only lists the alarms counts as `Other`, not as `Alarm`. Members propose such a command as a
+    // no-op, for example in health checks.
     ("Alarm", |operation| matches!(operation, Operation::Alarm(alarm) if alarm.action() != AlarmAction::Get)),
     ("ClusterMemberAttrSet", |operation| matches!(operation, Operation::MemberPublish(_))),
     ("ClusterVersionSet", |operation| matches!(operation, Operation::ClusterVersionSet(_))),
@@ -48,7 +50,7 @@ pub struct OperationCounts {
 }
 
 impl OperationCounts {
-    /// Number of kinds.
+    /// Number of kinds of commands, such as `Put` or `Txn`, that are counted separately.
     pub const KINDS: usize = ALL.len();
 
     pub(crate) fn count(&mut self, operation: Option<&Operation>, succeeded: bool) {
@@ -62,7 +64,7 @@ impl OperationCounts {
         self.succeeded[COMPACTION]
     }
 
-    /// Adds the counts of another entry.
+    /// Adds the counts in `other` to these counts.
     pub fn add(&mut self, other: &Self) {
         for kind in 0..Self::KINDS {
             self.succeeded[kind] += other.succeeded[kind];

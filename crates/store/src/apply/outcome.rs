@@ -19,14 +19,16 @@ pub struct Outcome {
     pub members_changed: bool,
     /// The feature level, if the entry raised it.
     pub feature_level: Option<FeatureLevel>,
-    /// The new time of the clock by which v2 keys expire, in ns since 1970, if the entry set that clock.
+    /// The new time of the v2 clock in ns since 1970, if the entry set it. Keys of the v2 API expire by this clock,
+    /// which the leader advances through the Raft log.
     pub v2_time_ns: Option<i64>,
     /// Whether alarms were raised or cleared.
     pub alarms_changed: bool,
-    /// The entry's index and the digest (a hash of this member's state) at that point, if the entry started a
-    /// consistency check. The member must report both to the cluster, which compares the members' digests.
+    /// Set if the entry started a consistency check: the entry's index, and this member's digest (a hash of its state)
+    /// at that entry. The member must report both to the cluster, which compares the members' digests.
     pub digest_asked: Option<(u64, u64)>,
-    /// Ids of the members whose digest differs from the majority's. Id 0 means that there is no majority.
+    /// If the entry decided a consistency check, the ids of the members whose digest differs from the majority's. If no
+    /// digest has a majority, the list holds the id 0 instead.
     pub differing: Vec<u64>,
     /// Counts of the entry's operations.
     pub operations: OperationCounts,
@@ -63,8 +65,8 @@ pub enum ReplyBody {
     Members(Vec<Member>),
     /// The reply to a change of the v2 tree.
     V2(Box<ChangeOutcome>),
-    /// The reply to a change of the operator's limits, such as a bound on the keys under a prefix. Its header is not
-    /// set.
+    /// The reply to a command that changes an operator's limits, such as the maximum number of keys under a prefix. The
+    /// `header` field of the response is not filled in yet.
     Limits(Box<LimitResponse>),
     /// A reply that consists only of the header.
     Done,

@@ -289,7 +289,8 @@ impl AnswerFields {
         })
     }
 
-    /// Returns whether a record that could not be read may be repaired soon; see [`RangeItems::awaits_repair`].
+    /// After `next_encoded` has failed on a damaged record, returns whether another member may be able to repair the
+    /// record; see [`RangeItems::awaits_repair`].
     pub fn awaits_repair(&self) -> bool {
         self.items().next_back().is_some_and(RangeItems::awaits_repair)
     }

@@ -24,7 +24,8 @@ use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The reason why a command failed: an error for the caller, or a fault of this member's files.
+/// The reason why a command failed: either an error to return to the client, or a failure to read or write this
+/// member's files.
 pub(crate) enum Failure {
     Outcome(Error),
     Disk(DiskError),
@@ -57,8 +58,9 @@ pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<S
 /// or a deletion. Such a transaction can be served as a read, without a log entry. Returns `None` if the transaction
 /// must go through the log.
 pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
-    // While an alarm is active, leave the decision to the apply loop. For example, NOSPACE refuses a transaction with a
-    // put in either branch, even if that branch is not chosen.
+    // While an alarm is active, send the transaction through the log, because applying it may fail even if it writes
+    // nothing. For example, a NOSPACE alarm refuses a transaction with a put in either branch, even if that branch is
+    // not chosen.
     let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
     let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     (!writes).then_some(steps)
@@ -73,9 +75,10 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Put(put) => {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
-                // A put that keeps the previous value or lease fails if an earlier step deletes its key. The server's
-                // validation refuses most transactions that delete and put the same key. But like etcd's, it misses a
-                // deletion whose range extends to the end of the key space, so that case is caught here.
+                // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
+                // deletes that key. The server's request validation already refuses most transactions that delete and
+                // put the same key. But, as in etcd, it overlooks a deletion whose range extends to the end of the key
+                // space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -174,7 +177,8 @@ fn reads_values(range: &RangeRequest) -> bool {
 }
 
 /// Returns whether any step after the first write reads a stored value. Such a read could fail on a broken record when
-/// the transaction is already partly applied. Ranges count only if `answer` is true, since they are otherwise skipped.
+/// the transaction is already partly applied. If `answer` is false, no client waits for the reply at this member;
+/// `execute` then skips range steps, so they read nothing.
 fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);

@@ -36,7 +36,8 @@ pub(crate) struct Renewal {
 #[derive(Debug, Default)]
 pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
-    /// Keys whose newest version names a lease that does not exist, by lease id. No set is empty.
+    /// Keys whose newest version names a lease that does not exist, grouped by lease id. An id is removed from the map
+    /// with its last key.
     ///
     /// Data imported from etcd may contain such keys. If a lease with that id is granted later, `grant` attaches these
     /// keys to it. This is needed because a member that restarts attaches every key to the lease named in its record,
@@ -58,7 +59,8 @@ impl Leases {
         Self { by_id, unclaimed: BTreeMap::new(), count }
     }
 
-    /// Returns the records for a checkpoint. Their `remaining_s` is 0, because the store does not track deadlines.
+    /// Returns one record for each lease, to be stored in a checkpoint. The remaining TTL (`remaining_s`) is left at 0,
+    /// because the store does not track deadlines.
     pub(crate) fn records(&self) -> Vec<LeaseRecord> {
         let record = |(&id, &Lease { ttl_s, renewals, .. })| LeaseRecord { id, ttl_s, renewals, remaining_s: 0 };
         self.by_id.iter().map(record).collect()
@@ -115,7 +117,7 @@ impl Leases {
         Ok(Renewal { ttl_s: lease.ttl_s, renewals: lease.renewals })
     }
 
-    /// Removes a lease, and returns its keys. The caller must delete them in sorted order.
+    /// Removes a lease, and returns its keys. The caller must delete these keys from the store, in sorted order.
     pub(crate) fn end(&mut self, id: i64) -> Result<BTreeSet<Bytes>, Error> {
         self.by_id.remove(&id).map(|lease| lease.keys).ok_or(Error::LeaseNotFound)
     }
@@ -139,11 +141,12 @@ impl Leases {
         }
     }
 
-    /// Moves a key like [`Self::move_key`], but does not track the keys of missing leases.
+    /// Moves a key from lease `old` to lease `new` like [`Self::move_key`], but does not update `unclaimed`, the map of
+    /// keys whose lease does not exist.
     ///
     /// The store uses this while it loads the segments. Old records name many leases that ended long ago, and later
-    /// records delete most of those keys, so tracking them would be wasted work. At the end, the loader calls
-    /// [`Self::add_unclaimed`] for each key that still names a missing lease.
+    /// records delete most of those keys, so adding them to `unclaimed` would be wasted work. At the end, the loader
+    /// calls [`Self::add_unclaimed`] for each key that still names a missing lease.
     pub(crate) fn move_attached(&mut self, key: &[u8], old: i64, new: i64) {
         if let Some(lease) = self.by_id.get_mut(&old) {
             lease.keys.remove(key);

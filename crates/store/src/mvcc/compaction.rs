@@ -23,8 +23,8 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Each step limits
 /// the number of marked records as well as the number of pruned keys, because one key may have millions of versions.
 const DEATH_COST_BYTES: usize = 128;
-/// The most queued compactions that compute a hash of the history (for HashKV) before they prune it. If more are
-/// queued, the oldest ones skip hashing.
+/// Maximum number of queued compactions that compute a hash for HashKV. A compaction normally hashes the history before
+/// pruning it. If the queue is longer than this number, the oldest compactions skip the hash.
 const HASHES_MAX: usize = 16;
 
 /// The pending work of one compaction command.
@@ -41,7 +41,7 @@ enum Stage {
     Pruning(Pruning),
 }
 
-/// Progress of removing unreachable versions from the index.
+/// Progress of pruning, which removes from the key index the old versions that a compaction has made unreadable.
 #[derive(Default)]
 struct Pruning {
     /// The last key that was visited; the next step continues after it.
@@ -49,10 +49,10 @@ struct Pruning {
     is_at_end: bool,
     /// Records that were pruned from the index but are not yet marked dead.
     ///
-    /// The records of each key are marked oldest first. A checkpoint, which lists the dead records, may be written when
-    /// only some of them are marked, and a restart skips the listed records. If the list held a key's deletion but not
-    /// the put before it, the restart would bring the key back. A crash may lose this queue; the versions are then
-    /// pruned again after the restart.
+    /// The records of each key must be marked oldest first. A checkpoint lists the records that are marked dead so far,
+    /// and a restart skips them. If a key's deletion were marked before the put that precedes it, a restart could load
+    /// only the put, and the key would come back. A crash may lose this queue; the versions are then pruned again after
+    /// the restart.
     dead: VecDeque<Location>,
 }
 
@@ -63,9 +63,11 @@ pub(crate) struct Compaction {
     stage: Option<Stage>,
     /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
     rewrite: bool,
-    /// Whether a defragmentation was requested. It starts after all jobs have marked their records dead.
+    /// Whether a defragmentation was requested and has not started yet. It starts when `jobs` is empty, so that it also
+    /// frees the records that the queued compactions mark dead.
     is_thorough: bool,
-    /// Memory of pruned versions that has not been freed yet.
+    /// Memory that pruning has removed from the key index. It is freed later in portions, because freeing gigabytes at
+    /// once can stall the machine.
     pub(crate) spent: Spent,
 }
 
@@ -152,7 +154,9 @@ impl Compaction {
             self.rewrite = true;
         }
         if self.rewrite && log.rewrite_awaits_room(compresses) {
-            // A checkpoint or a compression comes first. The caller asks again after each of them.
+            // The disk has too little free space for the next rewrite. A checkpoint frees space by deleting the files
+            // that earlier rewrites replaced, and compression by shrinking files. The caller runs `step` again after
+            // either has finished.
             return Ok(false);
         }
         if self.rewrite {
@@ -244,7 +248,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         state.view = view;
     }
 
-    // The index does not refer to these copies, so they are dead.
+    // `relocate` found no version in the index to point at these copied records. Nothing can read them, so mark them
+    // dead.
     for location in orphans {
         log.mark_dead(location);
     }

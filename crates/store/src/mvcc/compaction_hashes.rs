@@ -10,7 +10,7 @@ pub struct HashKv {
     pub hash: u32,
     /// The compact revision, or -1 if the store was never compacted.
     pub compact_revision: i64,
-    /// The revision hashed.
+    /// The revision up to which the history was hashed.
     pub hash_revision: i64,
     /// The store's newest revision, for the response header.
     pub revision: i64,

@@ -10,7 +10,7 @@
 //! A restore with `--bump-revision` writes an empty record to raise the revision. That record is treated like an
 //! existing key.
 //!
-//! As in etcd, every compaction hashes the history up to its revision before it removes anything. The newest ten of
+//! As in etcd, a compaction hashes the history up to its revision before it removes anything. The newest ten of
 //! these hashes are kept, and HashKV returns one if it is asked for that revision. So members can be compared at that
 //! revision even if some of them have already removed its history.
 
@@ -24,28 +24,30 @@ use crate::storage::revlog::{Checksums, Payload, Payloads};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Number of records at or below the compact revision that are checked during one hold of the lock.
+/// A record at or below the compact revision needs a lookup in the key index before it is hashed. This is the maximum
+/// number of lookups each time the state's lock is taken.
 const RECORDS_PER_TURN: usize = 1_024;
 /// The hash is computed in steps, each with a work budget in bytes. Visiting one key uses this many bytes of it.
 const KEY_COST_BYTES: usize = 64;
-/// Hashing one record uses this many bytes of the budget, in addition to those that were read for it.
+/// Fixed cost of hashing one record, in bytes of a step's work budget. The bytes read from disk for the record are
+/// charged in addition.
 const RECORD_COST_BYTES: usize = 256;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
-/// The most attempts that HashKV makes when concurrent compactions interrupt it.
+/// Maximum number of attempts for one HashKV request. A concurrent compaction makes the hash start again.
 const RUNS_MAX: usize = 8;
 
 /// One computation of the hash, which proceeds in steps.
 pub(crate) struct HashRun {
     scan: Payloads,
     sum: u32,
-    /// The revision hashed.
+    /// The revision up to which the history is hashed.
     revision: i64,
-    /// The compact revision that the hash assumes.
+    /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// The revision that decides which records at or below `compact_revision` are hashed: only those that are their
-    /// key's current version at `reference`. It normally equals `revision`. To match etcd, it is `compact_revision` if
-    /// a compaction at `revision` would keep no record.
+    /// A record at or below `compact_revision` is hashed only if it is its key's current version at this revision.
+    /// Normally this is `revision`. In one special case it is `compact_revision`, to match etcd: when a compaction at
+    /// `revision` would keep no record at all, because every key has been deleted.
     reference: i64,
     /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
@@ -88,8 +90,10 @@ impl Search {
 }
 
 impl HashRun {
-    /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`. `deletions` says
-    /// whether a compaction at `revision` keeps a deletion at exactly that revision.
+    /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
+    ///
+    /// As in etcd, the hash depends on whether a compaction at `revision` would keep any record (see `Search`). If
+    /// `deletions` is true, a deletion at exactly `revision` counts as such a kept record.
     pub(crate) fn new(
         state: &State,
         revision: i64,
@@ -97,10 +101,10 @@ impl HashRun {
         deletions: bool,
         checksums: Checksums,
     ) -> Self {
-        // Which records at or below `compact_revision` are hashed depends on whether a compaction at `revision` would
-        // keep any record. A `Search` finds that out. Skip the search if the store was never compacted, so that there
-        // are no such records. Also skip it if a record is sure to be kept: that of an existing key, or the empty
-        // record that a restore with `--bump-revision` wrote.
+        // To filter the records at or below `compact_revision` as etcd does, the hash must know whether a compaction at
+        // `revision` would keep any record. A `Search` finds that out, but is unnecessary in two cases. If the store
+        // was never compacted, there is nothing to filter. And the answer is yes if a key is known to exist at
+        // `revision`, or if a restore with `--bump-revision` wrote its empty record.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
@@ -169,8 +173,8 @@ impl HashRun {
         self.sum = joined(crc32c::crc32c_append(self.sum, &key[..length]), record.checksum, record.length);
     }
 
-    /// Empties `old`, the buffered records at or below the compact revision. Hashes each of them that is its key's
-    /// current version at the revision `reference`.
+    /// Processes and clears `old`, the buffer of records at or below the compact revision. A record is hashed only if
+    /// it is its key's current version at the revision `self.reference`.
     fn add_kept(&mut self, core: &Core) {
         if self.old.is_empty() {
             return;
@@ -178,8 +182,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // etcd hashes no deletion at or below the compact revision, so neither does this loop. Its compaction has
-            // removed the deletions below that revision, and its hash skips those exactly at it.
+            // Skip deletions, to match etcd. In etcd, compaction has already removed the deletions below the compact
+            // revision, and the hash skips the deletions exactly at that revision.
             let kept = !record.deletion
                 && visible(state.index.get(&record.key), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);
@@ -194,7 +198,8 @@ impl HashRun {
     }
 }
 
-/// Serves HashKV. A negative revision hashes nothing, as in etcd. A concurrent compaction restarts the computation.
+/// Serves HashKV for the history up to revision `asked`, where 0 means the newest revision. If `asked` is negative, no
+/// record is hashed, as in etcd. A concurrent compaction restarts the computation.
 pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
     for _ in 0..RUNS_MAX {
         if let Some(answer) = hash_once(core, asked)? {

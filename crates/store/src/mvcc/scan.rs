@@ -23,21 +23,21 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// The most attempts for a read of the newest revision. Such a read starts again if its revision is compacted while it
-/// runs.
+/// Maximum number of attempts for a read of the newest revision. Such a read starts again if writes and a compaction
+/// make its revision unreadable while it runs.
 pub(crate) const RESTARTS_MAX: usize = 8;
 
-/// The most bytes of memory that one read may hold for record locations and for the keys of a keys-only reply.
+/// Maximum memory in bytes that one read may hold for record locations and for the keys of a keys-only reply.
 pub const HELD_BYTES_MAX: usize = 384 << 20;
-/// The most bytes of values that one read may sort.
+/// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// The bytes of memory that each matching key (`Hit`) needs in a sort by value, in addition to its record. `in_turns`
-/// also derives the fixed work of reading one record for the sort from it: eight times this number.
+/// Estimated memory overhead in bytes for each key in a sort by value, on top of the key's record. `in_turns` also uses
+/// this number to estimate CPU time: it charges eight times as many units of work for reading each record.
 const VALUED_HIT_BYTES: usize = 128;
-/// The work that sorting adds for each key. Work is counted in bytes processed; see [`crate::apply::cost`].
+/// Estimated CPU cost of sorting, for each key. The unit is the time to process one byte; see [`crate::apply::cost`].
 const SORT_WORK: usize = 384;
-/// The most work that a range may do on a thread that also serves other requests. The unit is bytes processed, and this
-/// amount takes about 2 ms. A range that needs more becomes a [`LongRange`].
+/// Maximum work (estimated CPU time) that a range request may do on a thread that also serves other requests. The unit
+/// is the time to process one byte, so this amount takes about 2 ms. A request that needs more becomes a [`LongRange`].
 pub const SHORT_WORK_MAX: u64 = 8 << 20;
 
 /// The reply to a range request. Its key-values are still on disk.
@@ -51,7 +51,8 @@ pub struct RangeReply {
     pub more: bool,
     /// The key-values of the reply.
     pub items: RangeItems,
-    /// The work that was spent to find and sort the keys, in the unit of [`SHORT_WORK_MAX`].
+    /// The estimated CPU time that was spent to find and sort the keys. The unit is the time to process one byte, as
+    /// for [`SHORT_WORK_MAX`].
     pub work: u64,
 }
 
@@ -67,18 +68,19 @@ pub enum Ranged {
 pub struct LongRange {
     core: Arc<Core>,
     request: RangeRequest,
-    /// The revision of the enclosing transaction, if there is one.
+    /// If the range is part of a transaction, the revision at which that transaction reads.
     current: Option<i64>,
 }
 
 impl LongRange {
-    /// Returns whether the range holds keys or values in memory, which take far more space than record locations.
+    /// Returns whether running this range copies keys or values into memory, as a keys-only request and a sort by value
+    /// do. Other ranges hold only the locations of records, which take far less memory.
     pub fn holds_contents(&self) -> bool {
         self.request.keys_only || Plan::new(&self.request).sorts_values()
     }
 
-    /// Runs the range to its end. Returns `None` if the revision of the enclosing transaction was compacted, so that
-    /// the transaction must restart.
+    /// Runs the range to its end. Returns `None` if the range is part of a transaction, and the revision at which that
+    /// transaction reads was compacted in the meantime. The caller must then restart the transaction.
     pub fn run(self) -> Result<Option<RangeReply>, Error> {
         for _ in 0..RESTARTS_MAX {
             match in_turns(&self.core, &self.request, self.current, u64::MAX) {
@@ -95,9 +97,10 @@ impl LongRange {
 /// The reason why a range ended without a reply.
 enum Stop {
     Failed(Error),
-    /// The request named no revision, and the revision being read was compacted.
+    /// The request asked for the newest revision, but writes and a compaction have made that revision unreadable since
+    /// the read began. The read can start again at the new newest revision.
     Overtaken,
-    /// The range exceeded its work limit.
+    /// The range needs more CPU time than the `work_max` argument of `in_turns` allows.
     Long,
 }
 
@@ -111,7 +114,7 @@ impl From<Error> for Stop {
 pub(crate) struct Plan<'a> {
     request: &'a RangeRequest,
     pub(crate) keys: KeyRange,
-    /// The most keys to gather; 0 means no limit.
+    /// Maximum number of keys to collect from the index; 0 means no limit.
     pub(crate) gather_max: usize,
     /// Whether the gathered keys pass through `Plan::sort`, which then applies the request's limit. This is the case if
     /// the request has revision filters, or asks for an order other than ascending by key.
@@ -122,20 +125,21 @@ pub(crate) struct Plan<'a> {
 struct Hit {
     /// The sort key in a sort by version or revision; otherwise 0.
     rank: i64,
-    /// Index in [`Gathered::views`] of the set of segment files from which `location` must be read. Compaction may move
-    /// records while the range has released the lock, so hits can belong to different sets.
+    /// Index in [`Gathered::views`] of the set of segment files in which `location` is valid. The scan releases the
+    /// store's lock from time to time, and compaction may then move records to new files. So the hits of one scan can
+    /// belong to different sets.
     view: u32,
     location: Location,
     /// For a keys-only reply, the part of [`Gathered::keys`] that holds this key-value, encoded without its value.
     shown: Range<usize>,
 }
 
-/// The keys that a walk found.
+/// The keys that a range request has collected from the index so far.
 struct Gathered {
     items: RangeItems,
     hits: Vec<Hit>,
     views: Vec<Arc<SegmentSet>>,
-    /// Encoded key-values without values.
+    /// For a keys-only reply, a buffer of encoded `KeyValue` messages whose `value` field is left out.
     keys: Vec<u8>,
     count: usize,
     more: bool,
@@ -247,8 +251,8 @@ impl<'a> Plan<'a> {
         gathered.hits.push(Hit { rank, view, location: version.location, shown });
     }
 
-    /// Appends a key-value without its value, for a keys-only reply. As in etcd, the lease is included only in a sort
-    /// by value.
+    /// Appends an encoded `KeyValue` without its `value` field, for a keys-only reply. As in etcd, the `lease` field is
+    /// also left out, unless the request sorts by value.
     fn put_without_value(&self, out: &mut Vec<u8>, key: &[u8], version: &Version) {
         let lease = if self.sorts_values() { version.lease } else { 0 };
         Version { lease, ..*version }.put_key_value(out, key, &[]);
@@ -260,7 +264,7 @@ impl<'a> Plan<'a> {
         if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }
     }
 
-    /// Sorts the hits, and moves those within the limit to the reply's items.
+    /// Sorts `gathered.hits`, cuts them to the request's `limit`, and adds them to the reply's items.
     fn sort(&self, gathered: &mut Gathered) -> Result<(), Error> {
         let mut hits = std::mem::take(&mut gathered.hits);
         let descending = self.request.sort_order == SortOrder::Descend as i32;
@@ -323,8 +327,9 @@ pub(crate) fn range_in(
     Ok(gathered.into_reply(current, count))
 }
 
-/// Serves a validated range if it is short, and otherwise returns it as a `LongRange`. `current` is the revision of the
-/// enclosing transaction, if there is one.
+/// Serves a validated range request if it needs at most `SHORT_WORK_MAX` of work. Otherwise returns it as a
+/// `LongRange`, to be run on another thread. If the range is part of a transaction, `current` is the revision at which
+/// that transaction reads.
 pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>) -> Result<Ranged, Error> {
     core.counters.ranges.fetch_add(1, Relaxed);
     match in_turns(core, request, current, SHORT_WORK_MAX) {

@@ -14,7 +14,7 @@ pub struct Scrub {
     core: Arc<Core>,
     scan: Records,
     installs: u64,
-    /// The ids of the segments whose footers and directories have not been checked yet.
+    /// The ids of the segment files whose metadata `check_files` has not checked yet.
     unchecked: Vec<u32>,
 }
 
@@ -35,12 +35,15 @@ impl Scrub {
         Self { core, scan: view.scan(0), installs, unchecked }
     }
 
-    /// Checks and repairs the footers and directories of up to `count` more files. A start that uses the index file reads
-    /// no footer, so nothing else may look at them for a long time.
+    /// Checks the metadata of up to `count` more segment files, and repairs it if it is damaged. The metadata is a
+    /// file's footer and, in a compressed file, the two copies of the table that locates its records (the directory). A
+    /// store that starts from its saved key index reads no footer, so without this check damage could go unnoticed for
+    /// a long time.
     fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // If a broken record is in the way, the segment is now suspect. After a failed write, the next scrub tries again.
+            // Both kinds of error can be ignored. If a broken record prevents rebuilding the footer, the attempt has
+            // already marked the segment as possibly damaged. If an I/O call failed, the next scrub tries again.
             let _ = view.segment(id).map(repair_derived_parts);
         }
     }

@@ -31,8 +31,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-/// The amount of work after which a reader releases the state's lock, so that the writer can get it. The time between
-/// two releases is a *turn*. Work estimates CPU time, and its unit is the time to process one byte (see
+/// The amount of work after which a reader releases the state's lock, so that the writer can get it. One such period of
+/// holding the lock is called a *turn*. Work is estimated CPU time, and its unit is the time to process one byte (see
 /// [`crate::apply::cost`]). This amount takes about a quarter of a millisecond.
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
@@ -78,11 +78,12 @@ pub(crate) struct State {
     pub(crate) own_alarms: BTreeSet<Alarm>,
     /// The latest consistency check, in which each member reports its `digest` for the same Raft log entry.
     pub(crate) digest_round: Round,
-    /// Pairs of a wall-clock time and the store's revision at that time.
+    /// Samples of the store's revision with their wall-clock times, used to find the revision at a given time.
     pub(crate) times: Times,
     /// The replicated state of the continuous backup.
     pub(crate) backup: Backup,
-    /// The limits that operators have set. Code that changes them must call [`Core::publish_limits`].
+    /// The limits that operators have set, such as request rates or the maximum number of keys under a prefix. Code
+    /// that changes them must call [`Core::publish_limits`].
     pub(crate) limits: Limits,
     /// While a Raft log entry is being applied, a summary of the state before that entry; `None` between entries. See
     /// [`State::boundary`].
@@ -98,8 +99,9 @@ pub(crate) struct State {
     pub(crate) v2: v2::Tree,
     /// A running hash of all applied changes. Members compare it to detect that their data differs.
     pub(crate) digest: u64,
-    /// The fingerprint of the data that a restore or an import gave the cluster. See
-    /// [`crate::reader::StoreReader::seed`] for its special values.
+    /// A fingerprint of the data with which the cluster started after a restore or an import. Members compare it when
+    /// they connect, to refuse a peer that started with other data. See [`crate::reader::StoreReader::seed`] for its
+    /// special values.
     pub(crate) seed: u64,
     /// etcd's `snapshot restore --bump-revision` raises the revision by writing an empty record, which HashKV must
     /// include. This field holds that record's revision, or 0 if there is none. It is at or below the compact revision.
@@ -115,8 +117,8 @@ pub(crate) struct Core {
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
-    /// Whether a record could not be read (for example because of a wrong checksum) or `quarantined` is set. The member
-    /// must then repair the record, replace its store with another member's, or stop.
+    /// Set when a record could not be read (for example because of a wrong checksum), and also while `quarantined` is
+    /// set. The member must then repair the record, replace its store with another member's, or stop.
     pub(crate) corrupt: AtomicBool,
     /// The error text of the first failure that set `corrupt`.
     pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
@@ -139,7 +141,8 @@ pub(crate) struct Core {
     /// A number that changes whenever `State::limits` changes, and is 0 while there are no limits. Readers use it to
     /// notice a change without taking the state's lock.
     pub(crate) limits_mark: AtomicU64,
-    /// The watchers of the v2 tree. Its lock is taken after that of `state`, never before.
+    /// The watchers of the v2 tree. A thread that needs both the hub's lock and the lock of `state` must lock `state`
+    /// first.
     pub(crate) v2_hub: v2::Hub,
     /// Counters of the requests to the v2 tree.
     pub(crate) v2_stats: v2::Stats,
@@ -171,16 +174,16 @@ pub(crate) struct Counters {
 }
 
 impl Core {
-    /// Publishes the state's users and roles to the readers.
+    /// Makes `auth` (the users and roles) visible to readers that do not take the state's lock.
     pub(crate) fn set_auth(&self, auth: &Arc<AuthView>) {
         *self.auth.write() = auth.clone();
         self.counters.auth_bytes.store(auth.bytes(), Ordering::Relaxed);
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
     }
 
-    /// Tells the readers that the limits have changed, by giving `limits_mark` a new value. The state's digest serves
-    /// as that value, because every change of the limits also changes the digest. The lowest bit is set, because 0
-    /// means that there are no limits.
+    /// Gives `limits_mark` a new value, which tells readers that `state.limits` has changed. The value is the state's
+    /// digest (a running hash of all changes), because every change of the limits also changes the digest. Setting the
+    /// lowest bit keeps the value from being 0, which is reserved for "no limits".
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
@@ -202,7 +205,8 @@ impl Core {
         changed
     }
 
-    /// Marks the store as corrupt, records `error` if it is the first reason, and returns the error for the client.
+    /// Marks the store as corrupt, and returns the error for the client. Saves the text of `error` in `corrupt_reason`,
+    /// unless an earlier error is already saved there.
     pub(crate) fn broken(&self, error: &DiskError) -> Error {
         let mut reason = self.corrupt_reason.lock();
         if reason.is_none() {
@@ -218,7 +222,8 @@ pub(crate) fn auth_mark(auth: &AuthView) -> u64 {
     auth.revision() << 1 | u64::from(auth.enabled())
 }
 
-/// A callback that gets each key of a walk with its visible version, if there is one, and returns whether to continue.
+/// The callback of [`State::walk`]. It gets a key and the key's version at the revision being read, or `None` if the
+/// key did not exist at that revision. It returns whether to continue.
 type VisitVisible<'a> = dyn FnMut(&[u8], Option<&Version>) -> ControlFlow<()> + 'a;
 
 /// Returns the version of a key that is visible at `revision`, or `None` if the key did not exist at that revision.
@@ -321,9 +326,9 @@ impl State {
 
     /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
     ///
-    /// An alarm blocks changes if a client raised it, or if it has member id 0, which means that the members' digests
-    /// differ and none has a majority. If the cluster itself raised the alarm for one member whose digest differs from
-    /// the majority's, changes go on.
+    /// Every CORRUPT alarm that a client raised blocks changes. An alarm that the cluster raised itself blocks them
+    /// only if it has member id 0, which means that the members' digests (hashes of their state) differ and none has a
+    /// majority. If the cluster raised the alarm for a single damaged member, changes go on.
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
         let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
@@ -367,7 +372,7 @@ impl State {
         })
     }
 
-    /// Folds bytes into the digest.
+    /// Mixes `bytes` into `self.digest`, the running hash by which members compare their data.
     pub(crate) fn digest(&mut self, bytes: &[u8]) {
         let sum = u64::from(crc32c::crc32c(bytes)) | ((bytes.len() as u64) << 32);
         self.digest = mixed(self.digest, sum);

@@ -18,8 +18,9 @@ use std::slice;
 /// One operation of a chosen branch.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// The start of a transaction. `operations` is the number of operations in its chosen branch. Their steps follow in
-    /// the list, and the step of a nested transaction is directly followed by the steps of its own branch.
+    /// The start of a transaction. `operations` is the number of operations in its chosen branch. In the flat list of
+    /// steps, these operations come after this step. If one of them is a nested transaction, its own operations come
+    /// directly after it, and do not count in `operations`.
     Txn {
         /// Whether all its comparisons held.
         succeeded: bool,

@@ -204,8 +204,8 @@ impl RangeItems {
         KeptFiles(views.collect())
     }
 
-    /// Returns whether a record that could not be read may be repaired soon. After the repair, `next_encoded` resumes
-    /// at that record.
+    /// After `next_encoded` has failed on a damaged record, returns whether another member may be able to repair the
+    /// record. After the repair, the next call of `next_encoded` resumes at that record.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }
