@@ -40,7 +40,8 @@ use repeats::Repeats;
 use std::collections::VecDeque;
 
 /// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB. Together they must fit into the
-/// send queue of a peer (64 MiB), or a follower that catches up would lose the oldest messages again and again.
+/// 64 MiB send queue for that follower. A full queue drops its oldest messages, so a follower that is catching up would
+/// keep losing entries.
 const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
@@ -141,7 +142,8 @@ pub(crate) struct Consensus {
     election: Election,
     repeats: Repeats,
     latest_ack: LatestAck,
-    /// Number of read-index requests that followers have sent to this member.
+    /// Number of read-index requests that followers have sent to this member. `step` appends it to the id of each such
+    /// request, to make the id unique.
     reads_forwarded: u64,
     id: u64,
     /// The member table as of the entry `handed_out`. It changes together with Raft's configuration.
@@ -207,8 +209,9 @@ impl Consensus {
         }
     }
 
-    /// Passes a peer's message to Raft. For a snapshot, the node calls this when the snapshot has arrived in full.
-    /// Drops messages that break the protocol. Returns a fault if the message proves that a log is wrong.
+    /// Passes a peer's message to Raft, or drops it if it breaks the protocol. Returns a fault if the message proves
+    /// that this member's log or the sender's log is wrong. The node passes a snapshot message only after all of the
+    /// snapshot's files have arrived.
     pub(crate) fn step(&mut self, from: u64, message: RaftMessage) -> Option<LogFault> {
         if message.from != from || message.to != self.id {
             return None;
@@ -226,9 +229,9 @@ impl Consensus {
             return Some(LogFault::TooShort { acknowledged: message.commit });
         }
 
-        // An append names the entry that precedes its own entries, by `index` and `log_term`. If we have committed that
-        // index, the terms must match, because a leader has every committed entry. Raft does not check this: it only
-        // replies with our commit index, so the mismatch would go unnoticed.
+        // An append carries the `index` and `log_term` of the entry just before its new entries. If we have committed
+        // that index, our entry must have the same term, because a leader has every committed entry. Different terms
+        // mean that the logs have diverged. Raft would not report that, so check it here.
         if message.msg_type == MessageType::MsgAppend && message.term >= raft.term && message.index <= self.commit() {
             let own_term = raft.raft_log.term(message.index).unwrap_or(0);
             if own_term != 0 && own_term != message.log_term {
@@ -343,9 +346,10 @@ impl Consensus {
         }
     }
 
-    /// Pretends to Raft that all entries handed to the apply loop are applied. The node calls this while its store is
-    /// broken and applies nothing. Otherwise an unapplied membership change would make Raft refuse to campaign. If only
-    /// this member has the newest entries, no other member could win an election either.
+    /// Tells Raft that all entries handed to the apply loop are applied, although they are not. The node calls this
+    /// while its store is broken and applies nothing, so that this member can still campaign: Raft refuses to campaign
+    /// while a membership change is unapplied. If only this member has the newest entries, it may be the only one that
+    /// can win an election.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }
@@ -383,7 +387,8 @@ impl Consensus {
         let mut ready = self.raw.ready();
         let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
 
-        // Collect the messages. Read-index replies lose the counter that `step` appended to their context.
+        // Collect the messages to send. `step` appended a counter to the context (the id) of each forwarded read-index
+        // request. Strip it from the reply, so that the follower recognizes its own request.
         for mut message in ready.take_messages() {
             if message.msg_type == MessageType::MsgReadIndexResp {
                 let context = &mut message.entries[0].data;
@@ -486,7 +491,8 @@ impl Consensus {
         self.raw.raft.prs().is_singleton() && self.raw.raft.promotable()
     }
 
-    /// Returns whether these members form a quorum. A joint configuration requires a majority in both halves.
+    /// Returns whether these members form a quorum. While a voter is being replaced (a joint configuration), that takes
+    /// a majority of the old voters and a majority of the new voters.
     pub(crate) fn is_quorum(&self, members: impl Iterator<Item = u64>) -> bool {
         self.raw.raft.prs().has_quorum(&members.collect())
     }

@@ -22,8 +22,9 @@ use std::collections::BTreeSet;
 /// durable before the node starts, or `None` if the member is alone already. Returns an error with the reason if this
 /// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
-    // The log is kept, with one exception: it is cut at an uncommitted entry that removes or replaces this member,
-    // because the member would not survive that entry.
+    // Keep the whole log, unless an uncommitted entry removes or replaces this member. In that case drop that entry and
+    // all later ones. The whole log is marked as committed below, so the entry would remove the only member that is
+    // left.
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
     recovered.entries.truncate(end.unwrap_or(usize::MAX));
@@ -61,10 +62,11 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         return Ok(None);
     }
 
-    // Leave a joint configuration, promote this member if it is a learner, and remove all others.
+    // Build the entries: end the joint configuration if there is one, promote this member if it is a learner, and
+    // remove all other members.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // `is_joint` may be true although the log already has an entry that leaves the joint configuration, because the
-    // scan above ignores such entries. Leaving twice does no harm: the second entry is applied as an empty one.
+    // The log may already have an entry that ends the joint configuration, because the loop that sets `is_joint`
+    // ignores such entries. A second such entry does no harm: it has no effect when it is applied.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));

@@ -46,14 +46,15 @@ pub struct Node {
     reads: Reads,
     leases: Leases,
     v2_clock: V2Clock,
-    /// The feature level that the store has applied.
+    /// The cluster's feature level, as last reported by the store. It decides which commands and messages may be used,
+    /// so that members of an older release understand them.
     feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
     /// The time at which the newest input was handled, on this member's steady clock, ms.
     now_ms: u64,
-    /// The term in which this process started. Commands that were forwarded in that term or an earlier one are dropped,
-    /// because this member may have proposed them before it restarted.
+    /// The term in which this process started. Commands that followers forwarded to this member in that term or an
+    /// earlier one are dropped. They may be duplicates of commands that it proposed before it restarted.
     start_term: u64,
     role: Role,
     last_leader: u64,
@@ -77,17 +78,19 @@ pub struct Node {
     commit_at_tick: u64,
     /// Raft's current term, vote and commit index. They may not be durable yet.
     hard_state: HardState,
-    /// Committed entries that are not passed to the store yet. A membership change waits here until the fact that it is
-    /// committed is durable, and later entries queue behind it. [`Self::hand_out`] explains why.
+    /// Committed entries that are not passed to the store yet. A membership change waits here until a commit index that
+    /// includes it is on this member's disk. Later entries queue behind it. [`Self::hand_out`] explains why.
     applies_held: VecDeque<HeldEntries>,
     /// The Raft snapshot that the store is installing.
     installing: Option<SnapshotPoint>,
-    /// Indexes of the batches that this leader has appended and that are not yet durable on its own disk.
+    /// Log indexes of the entries (batches of commands) that this leader has appended but not yet synced to its own
+    /// disk.
     batches_unpersisted: VecDeque<u64>,
-    /// The newest batch that this leader has appended.
+    /// The newest batch of commands that this leader has appended to the log.
     newest_batch: Batch,
-    /// The commit index at which this leader became the only member, or `None` if it is not alone. Former members may
-    /// have answered clients from entries up to this index; see [`Self::observe_others`].
+    /// The commit index at which this leader became the cluster's only member, or `None` if it is not alone. Clients
+    /// may have seen entries up to this index through the removed members, so linearizable reads must include those
+    /// entries; see [`Self::observe_others`].
     alone_since: Option<u64>,
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
@@ -104,7 +107,7 @@ pub struct Node {
     record_repair: RecordRepair,
     /// Index of the store's newest durable checkpoint.
     checkpointed: u64,
-    /// The index up to which the driver was last told to drop the write-ahead log, with [`Effect::TruncateLog`].
+    /// The write-ahead log may be deleted up to this index. It is the index of the latest [`Effect::TruncateLog`].
     truncated: u64,
 }
 
@@ -389,9 +392,9 @@ impl Node {
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
             // While the published status has `is_newest` set, client threads serve linearizable reads without a
-            // read-index round. That is safe only while this member is the only one. So if the old status had the flag,
-            // put the new status first among the effects, ahead of any message that could let a new member answer
-            // clients.
+            // read-index round. That is safe only while the cluster has no other member. If a member has just been
+            // added, the flag must be cleared before any message lets that member answer clients. So if the old status
+            // had the flag, publish the new status before all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -410,9 +413,9 @@ impl Node {
             || (self.role.leads && !self.consensus.applied_in_term())
     }
 
-    /// Records the commit index at which this member became the only member. Former members, including learners, may
-    /// have answered clients from entries up to that index. So reads may skip the read index only after the local store
-    /// has applied those entries.
+    /// Records the commit index at which this member became the cluster's only member. A sole member can serve
+    /// linearizable reads without a read-index round, but only after its store has applied that index. The reason is
+    /// that the removed members, including learners, may already have shown entries up to that index to clients.
     fn observe_others(&mut self) {
         let leads_alone = self.consensus.is_leader() && self.consensus.is_sole_voter();
         let has_others = || self.consensus.members().iter().any(|member| member.id != self.config.id);
@@ -443,8 +446,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // Forwarding of commands to the leader pauses after the leader has rejected some. End that pause, and time out
-        // the commands and reads that have waited too long.
+        // A follower stops forwarding commands when the leader rejects some, and resumes here, at the next tick. Then
+        // fail the commands and reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
@@ -486,9 +489,10 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // The leader stepped down because it heard from no quorum for an election timeout. Clients could not
-                // renew leases during that time. Backdate `led_ms`, the last time at which leases could be renewed, so
-                // that `note_leader` or `recover_leases` later extends the leases by that time too.
+                // This member stepped down because it heard from no quorum for an election timeout. Clients could not
+                // renew leases during that time either. `led_ms` is the last time at which renewals were possible, so
+                // move it back by that timeout. Once there is a leader again, `note_leader` or `recover_leases` extends
+                // all leases by the time since `led_ms`.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -546,7 +550,8 @@ impl Node {
             // Ignore a snapshot message that arrives without the store's files. A real snapshot arrives as
             // `Input::SnapshotArrived`, after its files were received.
             MessageClass::Snapshot => return,
-            // Raft drops a read-index request until the leader has committed an entry in its term, so hold it.
+            // Raft would drop a read-index request that arrives before the leader has committed an entry in its term.
+            // Keep the request, so that `release_reads_held` can pass it to Raft after that commit.
             MessageClass::ReadIndex if self.consensus.is_leader() && !self.consensus.committed_in_term() => {
                 if message.from == from && self.consensus.matched(from).is_some() {
                     self.reads_held.insert(from, message);
@@ -561,8 +566,8 @@ impl Node {
             // Back-pressure: this member's disk or store is too far behind, so drop the entries. The leader sends them
             // again later.
             MessageClass::Append if self.is_overloaded() => return,
-            // `TimeoutNow` asks this member to take over as the leader. It declines if its disk or store hangs, or if
-            // its store is broken.
+            // `TimeoutNow` asks this member to take over as the leader. Ignore the request if this member's disk or
+            // store hangs, or if its store is broken.
             MessageClass::TimeoutNow if self.report().stalled => return,
             MessageClass::HeartbeatReply if self.role.leads && message.term == self.role.term => {
                 self.hear_report(from, message.report);

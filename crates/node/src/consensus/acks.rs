@@ -1,10 +1,11 @@
-//! Keeps a follower from acknowledging the same entry twice because the commit index has moved.
+//! Suppresses a follower's redundant acknowledgements.
 //!
-//! A leader announces a new commit index with an empty append, and Raft answers every append. The answer repeats the
-//! previous acknowledgement, so the leader ignores it. At light load these answers are a quarter of all messages.
+//! A leader announces a new commit index with an empty append, and Raft answers every append. That answer only repeats
+//! the follower's previous acknowledgement, so this module drops it. At light load such answers would be a quarter of
+//! all messages.
 //!
-//! If the first acknowledgement was lost, the leader repeats its append after the next heartbeat. That append moves no
-//! commit index, so it is answered.
+//! This is safe even if the previous acknowledgement was lost. The leader then repeats its append after the next
+//! heartbeat. The repeated append does not raise the commit index, so the follower's answer to it is sent.
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -17,7 +18,9 @@ pub(super) struct LatestAck {
 }
 
 impl LatestAck {
-    /// Returns whether an outgoing message only repeats the latest acknowledgement with a higher commit index.
+    /// Returns whether an outgoing message is redundant: it acknowledges the same entry as the previous
+    /// acknowledgement, and only its commit index is higher. If the message is an acknowledgement, remembers it for the
+    /// next call.
     pub(super) fn is_repeated_by(&mut self, message: &Message) -> bool {
         if message.msg_type != MessageType::MsgAppendResponse || message.reject {
             return false;

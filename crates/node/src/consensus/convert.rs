@@ -163,8 +163,8 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
 /// member would send.
 pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     let message_type = *MESSAGE_TYPES.iter().find(|known| **known as u32 == message.message_type)?;
-    // Raft takes a message with term 0 for a local one and skips its term checks. Between members, a read-index request
-    // always has term 0, and no other message may have it.
+    // Raft assumes that a message with term 0 comes from this member itself, and skips its term checks. So term 0 is
+    // refused here. The exception is a read-index request, which Raft always sends with term 0.
     if (message_type == MessageType::MsgReadIndex) != (message.term == 0) {
         return None;
     }

@@ -2,7 +2,7 @@
 //!
 //! Followers time out in the order of their ids, so on a fast network one member campaigns and the others vote for it.
 //! With slow disks or links, the next member could time out before that election ends and disrupt it. So a member that
-//! has voted waits at least two election timeouts, which is the longest randomized timeout in etcd.
+//! has voted waits at least two election timeouts before it campaigns. That equals etcd's longest randomized timeout.
 
 use super::Consensus;
 use raft::StateRole;
@@ -13,13 +13,13 @@ use rand::rngs::StdRng;
 /// Followers time out one after another in the order of their ids, this many ticks apart. Within one data center, that
 /// is enough for the first follower to win before the second one campaigns.
 const STAGGER_TICKS: usize = 2;
-/// Exclusive upper bound on the wait before a campaign, in election timeouts.
+/// A member's randomized election timeout is always less than this multiple of the configured election timeout.
 pub(super) const TIMEOUTS_MAX: usize = 3;
 
 /// The election state that a member keeps in addition to Raft's.
 pub(super) struct Election {
     random: StdRng,
-    /// The random addition to the election timeout that was drawn last.
+    /// The most recently drawn jitter, a random number of ticks that a candidate adds to its election timeout.
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
@@ -29,7 +29,8 @@ pub(super) struct Election {
     yielded_to: Vec<Yielded>,
 }
 
-/// A random addition to the election timeout. A candidate draws it once for each role and term.
+/// A random number of ticks that a candidate adds to its election timeout. It draws a new number whenever its role
+/// (pre-candidate or candidate) or its term differs from the one stored here.
 struct Jitter {
     role: StateRole,
     term: u64,
@@ -107,8 +108,9 @@ impl Consensus {
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();
         } else {
-            // Skip Raft's tick, which could start a campaign, but still advance its election timer. Raft refuses to
-            // vote for another member until that timer shows an election timeout since the leader's last message.
+            // Skip Raft's tick, which could start a campaign, but still advance its election timer. The timer counts
+            // the ticks since the leader's last message, and Raft grants no votes until it reaches the election
+            // timeout. If it stood still, this member could not help to replace a dead leader.
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
         }
@@ -128,8 +130,8 @@ impl Consensus {
         }
     }
 
-    /// Makes a follower forget its leader, because Raft refuses pre-votes while it knows a recently active leader. The
-    /// leader's next message undoes this.
+    /// Makes a follower forget its leader, so that it can grant a pre-vote at once. Raft ignores pre-vote requests
+    /// while it knows a recently active leader. If the leader is still alive, its next message makes it known again.
     pub(crate) fn forget_leader(&mut self) {
         if !self.is_leader() {
             self.raw.raft.leader_id = raft::INVALID_ID;
@@ -153,9 +155,9 @@ impl Consensus {
         }
     }
 
-    /// Restarts the election timer after this member has granted `rival` a pre-vote. If both members are asking for
-    /// pre-votes, this member yields only if the rival has a lower id or a more up-to-date log. `rival_log` is the term
-    /// and the index of the rival's last entry.
+    /// Postpones this member's own campaign after it has granted `rival` a pre-vote, by restarting the election timer.
+    /// If this member is asking for pre-votes too, it postpones only if the rival has a lower id or a more up-to-date
+    /// log. `rival_log` is the term and the index of the rival's last entry.
     fn yield_to(&mut self, rival: u64, rival_log: (u64, u64)) {
         let raft = &mut self.raw.raft;
         let is_rival_first = rival < self.id || rival_log > (raft.raft_log.last_term(), raft.raft_log.last_index());

@@ -1,7 +1,8 @@
-//! The newest part of the log, kept in memory. Raft reads entries from here, also for followers that lag.
+//! The newest part of the log, kept in memory. Raft reads all entries from here, including those for lagging followers.
 //!
-//! Raft never reads entries back from the disk: a follower that needs older entries gets a snapshot. The memory holds
-//! every entry that is not applied yet, durable or not, and the term of the entry before the first one is always known.
+//! Raft never reads entries back from the disk: a follower that needs older entries gets a snapshot. This log holds
+//! every entry that is not applied yet, whether or not it is durable. It also keeps the term of the entry just before
+//! its first one, which Raft needs to compare logs.
 
 use crate::api::{HardState, SnapshotPoint};
 use crate::consensus::convert::{conf_state_to_raft, snapshot_to_raft};
@@ -115,8 +116,8 @@ impl MemoryLog {
         self.snapshot.take_if(|point| point.index == index);
     }
 
-    /// Returns whether Raft has asked for a snapshot for a follower and found no suitable one, so that a new one must
-    /// be built. Clears that flag.
+    /// Returns whether a new snapshot must be built, because Raft needed one for a follower and found no suitable one.
+    /// Resets the `snapshot_wanted` flag.
     pub(crate) fn take_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.take()
     }

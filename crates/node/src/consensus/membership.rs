@@ -3,10 +3,10 @@
 //! The configuration and the table always change with the same entry, and in the same way on every member. Only one
 //! change is in progress at a time.
 //!
-//! Adding or removing one voter is a single step. Replacing a voter takes two steps and uses joint consensus. After the
-//! first entry, decisions need a majority of the old voters and a majority of the new voters. As soon as that entry is
-//! applied, the current leader proposes a second entry, after which the new voters decide alone. So every quorum
-//! overlaps with the quorums of the previous configuration.
+//! Adding or removing one voter takes one log entry. Replacing a voter takes two entries and uses joint consensus.
+//! After the first entry, decisions need a majority of the old voters and a majority of the new voters. As soon as that
+//! entry is applied, the current leader proposes the second entry, after which the new voters decide alone. So every
+//! quorum overlaps with the quorums of the previous configuration.
 
 use super::Consensus;
 use super::convert::{MembersEntry, MembersStep, conf_state_from_raft, members_from_entry};
@@ -20,9 +20,11 @@ use quorate_store::meta::members::{Membership, decode_change};
 use raft::StateRole;
 use raft::eraftpb::{Entry, EntryType};
 
-/// Raft's `ConfChangeTransition::Auto`: a change with one step takes effect directly.
+/// Raft's `ConfChangeTransition::Auto`. It is used for a change that adds, promotes or removes a single member, which
+/// needs no joint configuration.
 const SINGLE_STEP: u32 = 0;
-/// Raft's `ConfChangeTransition::Explicit`: the joint configuration lasts until an entry without steps ends it.
+/// Raft's `ConfChangeTransition::Explicit`. The change starts a joint configuration, which lasts until the leader ends
+/// it with a second, empty change (see `propose_leave`).
 const UNTIL_LEFT: u32 = 2;
 
 /// Whether Raft's configuration is joint, and whether this member remains a voter afterwards. A configuration is joint
@@ -76,7 +78,8 @@ impl Consensus {
     }
 
     /// Returns whether this member can append a membership change: it leads, has committed an entry in its term, and
-    /// has applied every earlier change. Raft would replace a premature change with an empty entry.
+    /// has applied every earlier change. If a change were proposed while an earlier one is unapplied, Raft would
+    /// silently replace it with an empty entry.
     pub(crate) fn can_change_members(&self) -> bool {
         self.can_propose() && self.committed_in_term() && !self.raw.raft.has_pending_conf()
     }
@@ -121,9 +124,9 @@ impl Consensus {
         Payload::Members { verdict, change }
     }
 
-    /// Steps down if this member leads or campaigns but is not in the configuration. That happens to a leader that was
-    /// elected with its own removal in the log. Raft expects every leader and candidate to have a progress record, and
-    /// a removed member has none.
+    /// Steps down if this member leads or campaigns but has been removed from the configuration. That happens if it is
+    /// elected while its own removal is in the log but not yet applied. It must not stay leader or candidate, because
+    /// Raft then expects to find it in the table of replication progress (`prs`), which lists only members.
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower && raft.prs().get(self.id).is_none() {

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 /// Appends up to this size in bytes are never suppressed.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
-/// The newest large append to one follower.
+/// The newest large append message that the leader sent to one follower. `term` and `index` identify it, so that a
+/// repetition can be recognized and suppressed.
 struct Sent {
     /// The leader's term when it sent the append.
     term: u64,
@@ -18,11 +19,12 @@ struct Sent {
     index: u64,
     /// Ticks until the append may be repeated.
     ticks_left: usize,
-    /// Full length of the current pause. It doubles with each repetition.
+    /// Total number of ticks for which repetitions of the append are suppressed; `ticks_left` counts down from it. It
+    /// doubles each time the append is sent again.
     pause_ticks: usize,
 }
 
-/// The newest large append to each follower.
+/// The newest large append message that was sent to each follower, by the follower's id.
 #[derive(Default)]
 pub(super) struct Repeats(BTreeMap<u64, Sent>);
 

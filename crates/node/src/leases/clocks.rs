@@ -10,8 +10,9 @@ use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::apply::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Extra time before a lease expires, ms. Times are rounded down to whole milliseconds at the renewal and in each copy
-/// of a deadline. This margin ensures that a lease still never expires before its TTL.
+/// Time that the leader waits beyond a lease's deadline before it expires the lease, ms. Times are rounded down to
+/// whole milliseconds at a renewal and whenever a deadline is sent to another member, which can make the deadline
+/// slightly early. This margin makes up for that.
 const ROUNDING_MS: u64 = 5;
 
 /// The TTL and deadline of a lease whose grant the store has applied.
@@ -38,7 +39,8 @@ struct Ahead {
 /// the next lease to expire.
 #[derive(Debug, Default)]
 struct Order {
-    /// The sequence number of the newest deadline change in this term.
+    /// The newest sequence number that the leader has allocated in this term. Each deadline change and each reply to a
+    /// lease request takes the next number.
     sequence: u64,
     /// Lease ids by the sequence number of their newest change.
     by_sequence: BTreeMap<u64, i64>,
@@ -51,7 +53,8 @@ struct Order {
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     ahead: BTreeMap<i64, Ahead>,
-    /// The sequence number (`Lease::renewals`) of the newest grant or renewal that the store has applied, for any lease.
+    /// The store numbers all grants and renewals in the log in one sequence (`Lease::renewals`). This is the highest
+    /// number that the local store has applied.
     renewals_applied: u64,
     order: Option<Order>,
 }
@@ -90,9 +93,9 @@ impl LeaseClocks {
         self.set_deadline(id, clock.deadline_ms);
     }
 
-    /// Returns the clock for a grant or renewal that the store has just applied. The lease normally gets a full TTL
-    /// from now. But a lagging store may apply the grant long after the leader did, so if the leader has already sent a
-    /// deadline for it (in `ahead`), that deadline is used.
+    /// Returns the TTL and deadline for a grant or renewal that the store has just applied. The lease normally gets a
+    /// full TTL from now. But a lagging store may apply the grant long after the leader did. So if the leader has
+    /// already sent a deadline for this grant or renewal (kept in `ahead`), that deadline is used.
     fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
         self.renewals_applied = self.renewals_applied.max(renewals);
         let deadline_ms = match self.ahead.get(&id) {
@@ -156,8 +159,8 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Extends every lease by `missed_ms`, the time in which clients could not renew. The extension stops at a full TTL
-    /// from `now_ms`.
+    /// Extends every lease by `missed_ms`, the time in which clients could not renew. No deadline is moved beyond
+    /// `now_ms` plus the lease's TTL.
     pub(crate) fn postpone(&mut self, now_ms: u64, missed_ms: u64) {
         for clock in self.by_id.values_mut() {
             let renewed_ms = now_ms.saturating_add(clock.ttl_ms).max(clock.deadline_ms);
@@ -166,8 +169,8 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Stores a deadline from the leader. It may be earlier than the local one, which is safe because the leader knows
-    /// every acknowledged renewal.
+    /// Stores a deadline that the leader sent. It may replace a later local deadline. That cannot undo a renewal,
+    /// because the leader's deadline includes every renewal that was acknowledged to a client.
     pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
@@ -176,8 +179,8 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // The local store has applied a later grant, renewal or end of this lease than the leader's deadline refers
-            // to. That deadline may be outdated, so it must not shorten the lease.
+            // The leader computed this deadline before a grant, renewal or end of the lease that the local store has
+            // already applied. The deadline may be outdated, so it may extend the lease but must not shorten it.
             self.extend(now_ms, id, remaining_ms);
         }
     }
@@ -245,8 +248,8 @@ impl LeaseClocks {
         order.sequence
     }
 
-    /// Returns the deadlines that changed after the sequence number `after`, as many as fit into one message. Also
-    /// returns the sequence number up to which they cover all changes.
+    /// Returns the deadlines that changed after the sequence number `after`, oldest change first, as many as fit into
+    /// one message. Also returns the sequence number to pass as `after` to get the next deadlines.
     pub(super) fn changed_after(&self, now_ms: u64, after: u64) -> (Vec<LeaseDeadline>, u64) {
         let order = self.order.as_ref().expect("only a leader that has recovered sends deadlines");
         let mut changed = order.by_sequence.range(after + 1..);

@@ -17,9 +17,9 @@ pub(crate) struct LeaseCopy {
     term: u64,
     /// The sequence number up to which all updates have been applied.
     received: u64,
-    /// The sequence number of the newest update after which the leader had nothing more to send. This copy then held
-    /// every deadline that the leader held. While the follower works through a backlog of updates, `received` advances
-    /// and this number does not.
+    /// The sequence number at which this follower last had all of the leader's deadlines: that of the newest update
+    /// with `more` unset. While the follower works through a backlog of updates, `received` advances and this number
+    /// does not.
     complete: u64,
     /// The start time of this process, or `None` once a leader has sent it all deadlines. Until then, this member may
     /// lack renewals that it acknowledged before its restart, because deadlines are kept only in memory.
@@ -32,8 +32,9 @@ impl LeaseCopy {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// Like [`Self::new`], but for a member's first start after an import from etcd. The member has not run before and
-    /// cannot have lost renewals in a restart, so a new leader need not extend leases on its account.
+    /// Like [`Self::new`], but for a member's first start after an import from etcd. After a normal start, a member
+    /// tells a new leader that it may have forgotten renewals, and the leader extends all leases to be safe. A member
+    /// that has never run has forgotten nothing, so it does not report this.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
@@ -48,15 +49,16 @@ impl LeaseCopy {
         self.term
     }
 
-    /// Requests all deadlines again by renaming the copy. The leader sees the new name in the next heartbeat reply, and
-    /// treats the copy as empty.
+    /// Makes the leader send all lease deadlines again. It does so by changing `name`, the id of this follower's copy
+    /// of the deadlines. The leader sees the new id in the next heartbeat reply, and treats the copy as empty.
     pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Applies a deadline update from the leader of the current term, unless it is out of sequence. Returns the
-    /// acknowledgement, or `None` if the update is addressed to another `name`, such as the one before a restart.
+    /// Applies a deadline update from the leader of the current term, unless it is out of sequence, and returns the
+    /// acknowledgement. Ignores the update and returns `None` if it is meant for an earlier copy of the deadlines
+    /// (another `name`), such as the one that this member had before a restart.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,

@@ -15,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Maximum number of `LeaseExpire` commands in one log entry. The leader proposes the next such entry only after the
 /// previous one is applied, so that clients' commands get their turn in between.
 const EXPIRIES_MAX: usize = 1_000;
-/// Delay before an expiry is proposed again if it had no effect, for example under a CORRUPT alarm, ms.
+/// Delay before the leader proposes a `LeaseExpire` command again, ms. A retry is needed if the store applied the
+/// command without ending the lease, for example during a CORRUPT alarm.
 const EXPIRY_RETRY_MS: u64 = 500;
 
 /// The sender of a lease request: a member's id, and the random id of its process. The process id lets a restarted
@@ -63,9 +64,9 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The sequence number of the newest reply that was sent, or the newest number at the end of the recovery if none
-    /// was sent yet. A follower that has all deadline changes up to this number has every renewal that was acknowledged
-    /// to a client, in this term or an earlier one.
+    /// The sequence number up to which deadline changes may have been acknowledged to clients. A follower that has all
+    /// changes up to it has every acknowledged renewal, including those of earlier terms. It starts at the newest
+    /// sequence number when this leader begins to serve, and advances with each reply that is sent.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -73,7 +74,7 @@ pub(crate) struct LeaseLeader {
     changing_order: VecDeque<PendingChange>,
     /// The leases whose expiry is proposed but not applied.
     expiring: BTreeSet<i64>,
-    /// Index of the entry with the expiries in `expiring`.
+    /// Index of the log entry that holds the `LeaseExpire` commands for the leases in `expiring`.
     expiring_index: u64,
 }
 
@@ -137,7 +138,8 @@ impl LeaseLeader {
     }
 
     /// Records the id of a follower's copy of the deadlines, as reported in a heartbeat reply. The follower changes
-    /// this id when it needs all deadlines, for example after a restart, so a new id restarts its stream of updates.
+    /// this id when it needs all deadlines, for example after a restart. So if the id is new, the leader starts over
+    /// and sends that follower all deadlines.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
@@ -156,7 +158,8 @@ impl LeaseLeader {
         }
     }
 
-    /// Queues requests up to the limit `max` and drops the rest. Their senders retry the dropped requests.
+    /// Queues lease requests until `max` requests wait to be served or confirmed, and drops the rest. The sender
+    /// retries the dropped requests.
     pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
         let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
         self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
@@ -190,7 +193,8 @@ impl LeaseLeader {
         self.arrived.append(&mut self.blocked);
     }
 
-    /// Returns whether requests or further expiries wait for the store to apply more entries.
+    /// Returns whether this leader waits for the store to apply more entries: either to serve a blocked request, or to
+    /// finish its pending `LeaseExpire` commands so that it can propose more.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }
@@ -209,8 +213,9 @@ impl LeaseLeader {
             // because no client knows its outcome yet, so the request can be ordered before it.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
-            // An expiry counts like a revocation. A renewal waits for an uncommitted expiry, too, because that expiry
-            // would end the lease after the client was told that it is renewed.
+            // A committed `LeaseExpire` command makes the request wait, like a revocation. A renewal must also wait for
+            // an uncommitted one. Otherwise the command could end the lease after the client was told that it is
+            // renewed.
             let is_expiring = self.expiring.contains(&id) && (renews || self.expiring_index <= commit);
             if is_changed || is_expiring {
                 if self.blocked.len() < max {
@@ -267,8 +272,8 @@ impl LeaseLeader {
         self.is_serving() && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
     }
 
-    /// Returns a `LeaseExpire` command for each overdue lease, up to [`EXPIRIES_MAX`]. The caller must propose them as
-    /// the entry at `index`. Returns none until the store has applied the previous such entry.
+    /// Returns a `LeaseExpire` command for each overdue lease, up to [`EXPIRIES_MAX`]. The caller must propose them in
+    /// one log entry, at `index`. Returns an empty list while the previous entry of such commands is not applied.
     pub(crate) fn take_expiries(&mut self, now_ms: u64, index: u64, clocks: &mut LeaseClocks) -> Vec<LeaseExpire> {
         if !self.expiring.is_empty() {
             return Vec::new();

@@ -5,8 +5,8 @@ use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest};
 use std::collections::BTreeMap;
 
-/// The first and the longest pause before a request is repeated, in ticks. The pause doubles each time (exponential
-/// backoff), because a reply may be large and the network slow.
+/// The first and the longest pause before an unanswered request for deadlines is repeated, in ticks. The pause doubles
+/// each time (exponential backoff), because a reply may be large and the network slow.
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_MAX: u64 = 16;
 
@@ -33,7 +33,8 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Starts a recovery. The leader already has its own deadlines, so it counts as done.
+    /// Starts to collect the lease deadlines of `other_voters`. The leader already has its own deadlines, so its id
+    /// starts in `done`.
     pub(super) fn new(own_id: u64, other_voters: Vec<u64>) -> Self {
         Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
     }
@@ -56,9 +57,9 @@ impl Recovery {
         for deadline in reply.deadlines {
             clocks.extend(now_ms, deadline.id, deadline.remaining_ms);
         }
-        // The voter restarted `ago_ms` ago and lost the deadlines in its memory, and no leader has sent it all of them
-        // since. It may have acknowledged any renewal just before the restart, so treat every lease as renewed at that
-        // moment.
+        // If `uninformed_ms` is set, the voter restarted that long ago and lost its in-memory deadlines, and no leader
+        // has sent it the full set since. It may have acknowledged a renewal of any lease just before the restart, so
+        // treat every lease as renewed at that moment.
         if let Some(ago_ms) = reply.uninformed_ms {
             clocks.assume_renewed(now_ms, ago_ms);
         }

@@ -18,7 +18,8 @@ struct Open {
 pub(crate) struct LeaseCallers {
     open: BTreeMap<u64, Open>,
     has_unsent: bool,
-    /// The lowest ticket that may be unsent. It saves `take_unsent` from scanning all open requests.
+    /// No unsent request has a ticket (its key in `open`) below this number. `take_unsent` starts here instead of
+    /// scanning all open requests.
     first_unsent: u64,
 }
 
@@ -57,7 +58,8 @@ impl LeaseCallers {
         self.first_unsent = 0;
     }
 
-    /// Closes a request. Returns `false` if it was not open.
+    /// Stops tracking a request because its reply has arrived. Returns `false` if the request was already answered or
+    /// has timed out.
     pub(crate) fn close(&mut self, ticket: u64) -> bool {
         self.open.remove(&ticket).is_some()
     }

@@ -1,4 +1,5 @@
-//! The leader's stream of deadline updates to one follower. It uses go-back-N over the sequence of deadline changes.
+//! The leader's stream of lease deadline updates to one follower. Deadline changes are numbered in sequence. If an
+//! update is lost, the leader resends everything after the last change that the follower received (go-back-N).
 //!
 //! The stream needs no retransmission buffer. Only the newest deadline of each lease matters, and the leader reads it
 //! from [`LeaseClocks`] again when it resends.
@@ -6,7 +7,7 @@
 use super::{ITEMS_PER_MESSAGE_MAX, LeaseClocks};
 use quorate_proto::quoratepb::{LeaseUpdate, LeaseUpdateAck};
 
-/// Number of unacknowledged changes at which the leader stops sending to a follower.
+/// The leader pauses its updates to a follower while that follower has this many unacknowledged deadline changes.
 const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 
 /// The sequence numbers that the leader has sent to one follower, and that the follower has acknowledged.
@@ -15,8 +16,9 @@ pub(super) struct Stream {
     /// The id of the follower's copy of the deadlines. Updates and acknowledgements carry it, so that messages for an
     /// earlier copy, such as the one before a restart, are ignored.
     pub(super) copy: u64,
-    /// How often the leader has gone back to resend. Acknowledgements echo this number. Several of them may report the
-    /// same gap, and only the first still has the current number, so the leader goes back once for each gap.
+    /// Number of times that the leader has rewound this stream to resend lost updates. Each update carries this number,
+    /// and its acknowledgement echoes it. Several acknowledgements may report the same loss. The leader rewinds for the
+    /// first one, and does not rewind for the others because their number is then outdated.
     attempt: u64,
     sent: u64,
     received: u64,
@@ -34,9 +36,9 @@ impl Stream {
         Self { copy, is_behind: true, ..Self::default() }
     }
 
-    /// Returns the next deadline update for this follower, if one is due. `awaited` is the sequence number that a
-    /// quorum must acknowledge before the newest waiting reply can go to its client. Changes up to it are sent without
-    /// waiting for a tick.
+    /// Returns the next deadline update for this follower, if one is due. Changes are normally sent once per tick, but
+    /// those up to the sequence number `awaited` are sent at once. A reply to a client is waiting for a quorum to
+    /// acknowledge them.
     pub(super) fn next(
         &mut self,
         now_ms: u64,
