@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// The error for a banned user or address. Clients retry after the code `Unavailable`, so they recover by themselves
-/// when the ban ends.
+/// The error for a blocked (banned) user or address. Clients retry a call that fails with the code `Unavailable`, so
+/// they recover by themselves when the block ends.
 const BLOCKED: Status =
     Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: an operator has blocked this user or address") };
 const UNAUDITED: Status = Status {
@@ -34,8 +34,8 @@ const UNAUDITED: Status = Status {
 /// limit cannot make the member look unhealthy.
 const HEALTH_KEY: &str = "health";
 
-/// The future of a call that may not proceed at once. It returns `Ok` when the rate limits let the call pass, or the
-/// error that refuses the call.
+/// A future that delays or refuses a call. It resolves to `Ok` once the rate limits let the call pass, or to the error
+/// that refuses the call.
 pub(crate) type Admission = BoxFuture<'static, Result<(), Status>>;
 
 /// The class of a call, which decides which of the operator's limits apply to it.
@@ -69,15 +69,16 @@ impl Authorized {
     }
 
     /// Returns whether the request looks like the release of a lock or of an election's leadership: it deletes a single
-    /// key that has a lease. A transaction does not count if its comparison currently fails.
+    /// key that has a lease. Returns false for a transaction whose comparison currently fails, because it would delete
+    /// nothing.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
     /// Like [`Self::admit`], but takes `self` by value. Returns `Ok(self)` if the call may proceed at once. Otherwise
-    /// `Err` holds a boxed future that refuses the call, or returns `self` after the delay. The caller need not keep
-    /// `self` across that `await`, so its own future stays small.
+    /// `Err` holds a future that resolves to `self` after the delay, or to the error that refuses the call. While the
+    /// call waits, `self` is stored in this boxed future, which keeps the caller's own future small.
     pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
@@ -90,8 +91,9 @@ impl Authorized {
     pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
         if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
-            // This is the connection's first call that accesses data. Calls are counted only when they end, which may
-            // take long. So count zero traffic now, to show the connection's user to operators at once.
+            // This is the connection's first call that accesses data. The statistics of a connection learn its user
+            // when `count` is called, normally at the end of a call. A call may take long, so call `count` now with
+            // zero traffic. Operators then see the user at once.
             client.uses_data.store(true, Relaxed);
             client.count(self.request.user(), &Counts::default());
         }
@@ -124,8 +126,9 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // Collect in `ahead` the rate limits that the call must wait for. Once one limit delays the call, the later
-        // ones are added without `try_pass`, which would use up their rate before the call can run.
+        // Collect in `ahead` the rate limits that the call must wait for. A successful `try_pass` counts the call
+        // against that limit's rate. So once one limit delays the call, add the remaining limits without trying them:
+        // the call would use up their rate while it is still waiting.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -162,7 +165,8 @@ impl Authorized {
         }
     }
 
-    /// Returns whether the operator has blocked the call's user or address. If so, counts a hit for that block.
+    /// Returns whether the operator has blocked the call's user or address. If so, increments that block's `hits`, its
+    /// count of refused calls.
     fn is_blocked(&self) -> bool {
         let gate = self.gate();
         let block =
@@ -208,8 +212,9 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Refresh the throttles from the store. Calls skip this refresh while there are no limits, so the throttle
-            // of the last removed limit would otherwise stay in memory.
+            // `current` rebuilds this member's cached state of the limits (`throttles`) if the limits have changed.
+            // Client calls skip `current` while there are no limits. Without this line, the state of the last removed
+            // limit would stay in memory.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
@@ -229,9 +234,9 @@ impl Gate {
         }
     }
 
-    /// Closes the connections of blocked clients, to end the watches and waiting calls that they began before the
-    /// block. A connection that was opened after the last change of the limits has no such calls. It stays open, so
-    /// that its client gets the error that explains the block.
+    /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
+    /// they began before the block. A connection that was opened after the last change of the limits is newer than the
+    /// block, so it has no such calls. It stays open, so that its client gets the error that explains the block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {

@@ -28,7 +28,8 @@ impl Request {
         }
     }
 
-    /// Records a call, also one whose stream of replies goes on.
+    /// Writes a call to the audit log at once. The call need not have ended: an `Observe` call is logged when its
+    /// stream of replies starts.
     pub(super) fn audit_now(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         let kind = self.kind_of(method);
         let Some(log) = self.audit_log(kind, outcome) else { return };
@@ -169,8 +170,9 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
     }
 }
 
-/// Adds a transaction's compared keys, and the keys of the branches that ran. `branches` yields for each (nested)
-/// transaction whether its comparisons held. If the call failed, it is empty, and the keys of both branches are added.
+/// Adds to `keys` the keys that a transaction compares, and the keys of the branches that ran. `branches` yields for
+/// each (nested) transaction whether its comparisons held. If the call failed, `branches` is empty, and the keys of
+/// both branches are added.
 fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Iterator<Item = bool>) {
     let operations = match branches.next() {
         Some(true) => txn.success,

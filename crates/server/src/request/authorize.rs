@@ -14,8 +14,8 @@ use quorate_proto::method::Access;
 use quorate_store::auth::{Act, AuthError};
 use std::sync::Arc;
 
-/// The cost of checking the permissions for one lease, for `turns::made`: it takes as long as encoding this many bytes
-/// of a reply.
+/// The estimated CPU cost of checking the permissions for one lease. The thread's scheduler (`turns`) counts work in
+/// bytes of a reply, so the check takes about as long as encoding this many bytes.
 const LEASE_WORK: u64 = 128;
 
 /// How up to date the users and roles must be when a request is authorized.
@@ -23,12 +23,14 @@ const LEASE_WORK: u64 = 128;
 pub(crate) enum Freshness {
     /// Uses the state that this member has applied. This works without a leader.
     Applied,
-    /// Uses the state after a read barrier, which also makes the handler's reads linearizable.
+    /// First waits until this member has applied all acknowledged writes (a read barrier), and then uses that state.
+    /// The wait also makes the handler's reads linearizable.
     Linearizable,
-    /// Uses the state that this member has applied, but repeats a failed check after a read barrier, because the
-    /// permission may have been granted a moment ago. A check can also pass on stale state, so the apply loop checks a
-    /// write again, and a handler checks again after it reads. Lease renewals that bypass the log are not checked
-    /// again.
+    /// Uses the state that this member has applied. If the check fails, the member catches up with the leader and
+    /// checks again, because the permission may have been granted a moment ago.
+    ///
+    /// The check can also pass although the permission has just been revoked. So the apply loop checks a write again,
+    /// and a handler checks again after it reads. Lease renewals that bypass the log get no second check.
     Provisional,
 }
 
@@ -45,8 +47,9 @@ impl Request {
             self.gate.handle.read_barrier().await?;
         }
         if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().auth_enabled() {
-            // Authorizing a list of leases checks the keys of every lease, which can take long even if the request is
-            // refused. So wait in `turns::next`, which shares this thread fairly between connections with large work.
+            // Authorizing a request to list the leases checks the keys of every lease. That can take long, even if the
+            // request is refused. So first wait in `turns::next`, which lets the connections of this thread take turns
+            // at expensive work. `turns::made` reports the amount of work to that scheduler.
             Box::pin(turns::next(self.connection().number())).await;
             turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
         }
@@ -84,14 +87,14 @@ impl Request {
         self.authorize_applied(act)
     }
 
-    /// Authorizes against the state that this member has applied, without waiting. If this member lags behind the state
-    /// in which the token was issued, the token is refused as invalid.
+    /// Authorizes against the state that this member has applied, without waiting. If the token was issued after a
+    /// change of users or roles that this member has not applied yet, the token is refused as invalid.
     pub(crate) fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
         self.try_authorize(act).map_err(|refusal| self.status_of(refusal))
     }
 
-    /// Authorizes like [`Self::authorize_applied`], but returns `None` if this member lags behind the state in which
-    /// the token was issued. The caller must then [catch up](Self::catch_up) and try again.
+    /// Authorizes like [`Self::authorize_applied`], but returns `None` if the token was issued after a change of users
+    /// or roles that this member has not applied yet. The caller must then [catch up](Self::catch_up) and try again.
     pub(crate) fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
         match self.try_authorize(act) {
             Err(Refusal::Token(Unidentified::Ahead)) => None,

@@ -29,7 +29,8 @@ pub(super) enum Principal {
 }
 
 impl Principal {
-    /// Returns the `Caller` that the store authorizes and that a command carries, or `None` if there is no user.
+    /// Returns the user as a `Caller`, the form in which the store checks permissions and a command names its user.
+    /// Returns `None` if there is no user.
     pub(super) fn caller(&self, reader: &StoreReader) -> Option<Caller> {
         match self {
             Self::Unidentified | Self::Anonymous => None,
@@ -44,7 +45,8 @@ impl Principal {
 pub(crate) struct Authorized {
     pub(super) request: Arc<Request>,
     pub(super) who: Principal,
-    /// [`StoreReader::auth_mark`] at the time of the authorization.
+    /// The value of [`StoreReader::auth_mark`] when the request was authorized. A different value later means that
+    /// users or roles have changed since then.
     mark: u64,
 }
 
@@ -65,7 +67,8 @@ impl Authorized {
         self.request.connection()
     }
 
-    /// Returns the member. To propose a command on the client's behalf, use [`Self::propose`] instead.
+    /// Returns the handle of this member. Do not propose a client's command through the handle: [`Self::propose`] does
+    /// that, and also attaches the user and enforces the quota.
     pub(crate) fn member(&self) -> &MemberHandle {
         &self.request.gate.handle
     }
@@ -102,7 +105,8 @@ impl Authorized {
         !matches!(self.who, Principal::Unidentified)
     }
 
-    /// Checks the permission for another act against the current users and roles.
+    /// Checks against the current users and roles whether the client may perform `act`. It need not be the act for
+    /// which the request was authorized.
     pub(crate) fn check(&self, act: Act<'_>) -> Result<(), Status> {
         if !self.is_identified() {
             return self.request.authorize_applied(act).map(drop);

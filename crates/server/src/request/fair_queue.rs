@@ -19,7 +19,8 @@ type Tag = (u64, u64);
 struct State {
     /// The part of the capacity that no permit holds.
     free: u64,
-    /// The virtual time. It advances by the amount of each finished request, divided by the number of busy connections.
+    /// The virtual time: a clock that counts capacity served per connection instead of seconds. When a request
+    /// finishes, the clock advances by the request's amount divided by the number of entries in `connections`.
     now: u64,
     /// Serial number of the latest request.
     serial: u64,
@@ -69,7 +70,7 @@ impl FairQueue {
 }
 
 impl State {
-    /// Queues a request, and serves it at once if it is first and fits.
+    /// Queues a request, and serves it at once if it is first in the queue and its amount fits into the free capacity.
     fn enter(&mut self, connection: u32, waiter: Waiter) -> Tag {
         let busy = self.connections.entry(connection).or_default();
         busy.requests += 1;
@@ -82,7 +83,8 @@ impl State {
         tag
     }
 
-    /// Serves waiters in the order of their finish times, until the first one does not fit.
+    /// Serves waiters in the order of their virtual finish times. Stops at the first waiter that needs more than the
+    /// free capacity.
     fn serve(&mut self) {
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().amount <= self.free) {
             let waiter = first.remove();

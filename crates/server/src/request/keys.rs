@@ -52,8 +52,9 @@ pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
     }
 }
 
-/// Returns the key that a request deletes, if clients use such a request to release a lock or a leadership: Unlock,
-/// Resign, the deletion of a single key, or a transaction that only compares one key and then deletes it.
+/// Returns the key that a request deletes, if the request has a form that clients use to release a lock or a
+/// leadership. These forms are Unlock, Resign, the deletion of a single key, and a transaction that only compares one
+/// key and then deletes it.
 pub(super) fn released(act: Act<'_>) -> Option<&[u8]> {
     match act {
         Act::Unlock(key) | Act::Resign(key) => Some(key),

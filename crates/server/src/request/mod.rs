@@ -63,9 +63,9 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum total work (the store's estimate of the effort to apply a write) of the writes in flight whose cost depends
-/// on the stored data. It exceeds `WORK_MAX`, the limit for one write, so that light writes can proceed beside the
-/// heaviest one.
+/// Maximum total work of the costly writes in flight. A write is costly if its cost depends on the stored data, and its
+/// work is the store's estimate of the CPU time to apply it. The total exceeds `WORK_MAX`, the limit for one write, so
+/// that light writes can proceed beside the heaviest one.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -78,7 +78,8 @@ pub(crate) type Stopping = Receiver<bool>;
 
 /// The settings of the services.
 pub(crate) struct Settings {
-    /// `--election-timeout`. Streams that require a leader check for one at this interval.
+    /// The value of `--election-timeout`. If a client requires a leader, its stream checks at this interval that the
+    /// member has a leader.
     pub(crate) election_timeout: Duration,
     /// The value of `--strict-reconfig-check`.
     pub(crate) strict_reconfig: bool,
@@ -98,7 +99,8 @@ pub(crate) struct Observers {
     pub(crate) audit: Option<Arc<AuditLog>>,
 }
 
-/// Guards the access to the member, and holds the limits that all requests share.
+/// The state that all requests share, such as queues and limits. It keeps the member's handle private, so that handlers
+/// reach the store only through an [`Authorized`] request.
 pub(crate) struct Gate {
     handle: MemberHandle,
     peers: Transport,
@@ -115,7 +117,7 @@ pub(crate) struct Gate {
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) activity: Arc<Activity>,
-    /// One permit for each KiB of memory of the snapshots that are being sent.
+    /// Limits the memory of the snapshots that are being sent. One permit stands for 1 KiB.
     pub(crate) snapshots: Arc<Semaphore>,
     /// Limits the lease renewals in flight on all keep-alive streams together. A renewal needs a permit only if its
     /// stream already has another renewal in flight.

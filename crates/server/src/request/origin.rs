@@ -50,7 +50,7 @@ impl ClientProtocol {
 #[derive(Clone, Debug)]
 pub(crate) struct Origin {
     pub(crate) protocol: ClientProtocol,
-    /// The connection, with its address and its share of the memory.
+    /// The client's connection. It knows the client's address, and counts the memory that its requests hold.
     pub(crate) connection: Opened,
     /// The common name in the client's verified certificate.
     pub(crate) common_name: Option<Arc<str>>,
@@ -61,8 +61,8 @@ impl Origin {
         Self { protocol, connection: info.connection.clone(), common_name: info.common_name.clone() }
     }
 
-    /// Returns a reader for the messages in a request's body. Each message counts against the connection's memory until
-    /// its last slice is dropped.
+    /// Returns a reader for the messages in a request's body. Each message counts against the connection's memory limit
+    /// until the last `Bytes` that points into the message is dropped.
     pub(crate) fn messages<B>(&self, body: B, bytes_max: usize, encoding: Option<String>) -> MessageReader<B>
     where
         B: Body<Data = Bytes> + Unpin,
@@ -83,10 +83,13 @@ impl Origin {
         Ok((bytes > SMALL_BYTES).then_some(bytes))
     }
 
-    /// Waits until a message may be decoded, and returns the permit for its [`Self::decoded_bytes`].
+    /// Reserves `bytes` of memory for decoding a message, as estimated by [`Self::decoded_bytes`]. It does not wait for
+    /// memory: if too little is free, it fails with `NO_ROOM`. It waits only if the message is large, to share this
+    /// thread fairly with other connections.
     pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
-        // Decoding a large message keeps this thread busy, so first let other connections do their share of large work
-        // (`turns::next`). Reserve the memory after that wait, because it is not needed until decoding starts.
+        // Decoding a large message keeps this thread busy. So first wait in `turns::next`, which lets the connections
+        // of this thread take turns at expensive work. Reserve the memory after that wait, because it is not needed
+        // until decoding starts.
         if bytes as u64 >= LARGE_BYTES {
             turns::next(self.connection.number()).await;
             turns::made(bytes as u64);

@@ -50,8 +50,8 @@ pub(crate) struct Record {
     pub(super) started: Instant,
     has_ended: bool,
     span: Option<Box<OpenSpan>>,
-    /// The request message, kept for the slow-request log and the audit log. While it is `None`, the call is not logged
-    /// as slow, because the time was spent waiting for the client to send the message.
+    /// The request message, kept for the slow-request log and the audit log. A call that ends before its message has
+    /// arrived is not logged as slow, because it spent its time waiting for the client.
     message: Option<Bytes>,
 }
 
@@ -71,7 +71,8 @@ impl Record {
         self.method
     }
 
-    /// Returns the recorder for the stages of the call, if the call is traced.
+    /// Returns the object in which the call notes its progress for its tracing span, or `None` if the call is not
+    /// traced.
     pub(crate) fn stages(&self) -> Option<Arc<Stages>> {
         self.span.as_ref().map(|span| span.stages())
     }
@@ -92,7 +93,8 @@ impl Record {
                 Ok(Reply::Message(bytes))
             }
             Ok(Reply::Stream(stream)) => {
-                // An observer can stay for days, so its line must not wait for its end.
+                // An `Observe` call, which follows the leader of an election, can run for days. So write its line to
+                // the audit log now, and not when the call ends.
                 if self.method == Method::Observe {
                     self.request.audit_now(self.method, self.message.as_ref(), Audited::Done);
                 }
@@ -211,7 +213,7 @@ impl Request {
     }
 }
 
-/// A streamed reply that records its call when it ends.
+/// A streamed reply. When the stream ends, it records the end of the call in the metrics and logs.
 struct Recorded {
     stream: ChunkStream,
     deadline: Option<Pin<Box<Sleep>>>,

@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// Interval at which the first write that waits for space below the quota tries again. Space may become available when
-/// the writes in flight are applied and release their reservations.
+/// Writes that wait for space below the quota form a queue, and the first of them retries at this interval. Space may
+/// become available when the writes in flight are applied and release their reservations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// A write up to this size does not queue behind writes that wait for space, if it fits below the quota at once.
 const SMALL_BYTES: u64 = 4 << 10;
@@ -29,11 +29,11 @@ const SMALL_BYTES: u64 = 4 << 10;
 /// The bytes below the storage quota that this member's writes in flight have reserved.
 #[derive(Default)]
 pub(super) struct Space {
-    /// Bytes reserved by writes that may not be applied yet.
+    /// Bytes reserved by writes that are not yet known to be applied or lost.
     pending: AtomicU64,
     /// The part of `pending` that belongs to writes that timed out or were cancelled. These writes may still be
-    /// applied. So `wait_in_line` releases their room only after a later command has been applied, which proves that
-    /// they are applied or lost.
+    /// applied, so their bytes stay reserved. To release the bytes, `wait_in_line` replicates a no-op command. Once
+    /// that is applied, each of these earlier writes has been applied or never will be.
     abandoned: AtomicU64,
     /// The queue of writes that wait for room. The first write in the queue holds the lock.
     line: Mutex<()>,
@@ -78,8 +78,9 @@ impl Space {
         if is_roomy && self.may_skip_line(bytes) { self.take(member, quota, bytes).ok() } else { None }
     }
 
-    /// Waits for room and reserves it. Fails if the write does not fit or the wait times out. `is_upkeep` returns
-    /// whether the write leaves the store's size about the same; such a write may use the reserve above the quota.
+    /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
+    /// `is_upkeep` returns whether the write leaves the store's size about the same, as a heartbeat does. Such a write
+    /// may exceed the quota by a fixed margin (`Quota::with_reserve`).
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,

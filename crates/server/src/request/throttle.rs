@@ -20,9 +20,11 @@ use std::time::{Duration, Instant};
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The capacity of a throttle's fair queue. Each call acquires all of it, so one call at a time sleeps until the rate
-/// lets it pass, and the others wait in the queue. The number is large to keep rounding errors small: the queue divides
-/// it by the number of connections to advance its virtual time.
+/// The amount that each waiting call acquires from a rate limit's `FairQueue`. It is also the queue's whole capacity,
+/// so the queue serves one call at a time. That call sleeps until the rate lets it pass.
+///
+/// The number is large because the queue divides it by the number of connections, and the rounding error should be
+/// small.
 const TURN: u64 = 1 << 16;
 
 /// This member's `Throttle` for each rate limit and each ban that the operator has set.
@@ -55,7 +57,7 @@ struct Pace {
     rate: u64,
     until_unix_s: i64,
     is_removed: bool,
-    /// The earliest time of the next call.
+    /// The earliest time at which the rate lets the next call pass.
     next: Instant,
 }
 
@@ -88,7 +90,7 @@ impl Throttles {
         throttles
     }
 
-    /// Returns whether the limits have changed since this time, as far as [`Self::current`] has seen.
+    /// Returns whether [`Self::current`] has noticed a change of the operator's limits at or after `time`.
     pub(super) fn have_changed_since(&self, time: Instant) -> bool {
         self.0.read().since.is_some_and(|since| since >= time)
     }

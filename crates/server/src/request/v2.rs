@@ -87,8 +87,9 @@ impl V2Request {
     /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If only v3
     /// auth is on, the user needs the v3 role root.
     pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
-        // Check v3 auth first. `accounts().enabled()` reads a key of the v2 tree, which counts as a get in the v2
-        // statistics. In this order, a request for a page leaves the statistics unchanged while v3 auth is off.
+        // The order of these two checks matters. `accounts().enabled()` reads a key of the v2 tree, which counts as a
+        // get in the v2 statistics. While v3 auth is off, `||` skips that read, so that a request for the statistics
+        // does not change them.
         if !self.has_v3_auth() || self.accounts().enabled() {
             return Some(self.as_caller(Principal::Anonymous));
         }
@@ -116,8 +117,8 @@ impl V2Request {
             return self.authorize_by_v3().await;
         }
 
-        // Box the password check, so that it does not enlarge this future for requests that return above because v2
-        // auth is off.
+        // `user` checks the password. Box its future, which would otherwise enlarge the future of `authorize_key` for
+        // all requests, even while v2 auth is off.
         match Box::pin(self.user()).await {
             Some(user) => {
                 let is_allowed = user_may_use(accounts, &user, key, self.writes, recursive);
@@ -188,8 +189,8 @@ impl V2Request {
         }
     }
 
-    /// Returns the v3 user that the request's password or certificate authenticates. The identity carries the auth
-    /// revision at which the password was checked.
+    /// Returns the v3 user that the request's password or certificate authenticates. The identity records the auth
+    /// revision (the version of the users and roles) that was used for this check.
     async fn v3_user(&self) -> Option<Identity> {
         let view = self.request.gate.handle.reader().auth();
         let name = match &self.authorization {

@@ -32,7 +32,7 @@ struct Facts {
     bytes_in: u64,
     bytes_out: u64,
     status: Option<StatusCode>,
-    /// The cause of a failure, if it says more than the status.
+    /// The error text of a failed request. If it is `None`, the standard text of the HTTP status is used.
     cause: Option<String>,
 }
 
@@ -76,7 +76,8 @@ impl Drop for V2Record {
         let (request, method, facts) = (&self.request, self.method, self.facts.get_mut());
         let key = facts.path.starts_with(KEYS).then(|| facts.path.slice(KEYS.len()..));
 
-        // A missing key and a comparison that fails are ordinary answers, as in the v3 API.
+        // A request for a missing key, or one whose comparison fails, is recorded as done and not as refused. The v3
+        // API also treats these results as ordinary answers.
         let is_miss =
             key.is_some() && matches!(facts.status, Some(StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED));
         let cause = facts.cause.as_deref().or_else(|| facts.status?.canonical_reason()).unwrap_or("context canceled");

@@ -29,8 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring the cost of a write is this many times faster than applying the write. So the time spent on measuring is
-/// accounted as the measured work divided by this number.
+/// Measuring the cost of a write is this many times faster than applying the write. To charge the measuring to the
+/// thread's scheduler (`turns::made`), `await_turn` divides the write's work by this number.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
@@ -72,8 +72,8 @@ impl Authorized {
     /// Measures the cost of a write, and derives its allowance: the most that it may cost when it is applied. Then
     /// waits in the fair queue for a permit for that much work. Returns the allowance and the permit.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // Measure on this thread first, but give up at `SHORT_WORK_MAX`, so that other connections do not wait long. A
-        // more expensive write is measured again on a blocking thread.
+        // Measuring blocks the other connections of this thread. So wait for this connection's turn, and stop measuring
+        // once the write's work exceeds `SHORT_WORK_MAX`. Such a write is measured again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -153,7 +153,8 @@ impl Authorized {
     }
 }
 
-/// Holds the permit that a proposed write got from the queue that limits the work waiting for the apply loop.
+/// Holds a proposed write's permit from `Gate::costly_writes`. That queue limits how much work waits for the apply
+/// loop.
 ///
 /// After a timeout or a cancellation the write may still be applied, so its permit must not be released yet. `drop`
 /// therefore replicates a no-op command first. Once the no-op is applied, the write has either been applied or is lost
@@ -168,8 +169,8 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // `probe_log` replicates a no-op command. Release the permit even if that fails: other writes then fail to
-            // replicate too, so they cannot overload the apply loop.
+            // `probe_log` replicates a no-op command. If that fails, the cluster cannot replicate other writes either,
+            // so they cannot overload the apply loop. The permit is therefore released in both cases.
             let _ = member.probe_log().await;
             drop(permit);
         });

@@ -25,33 +25,37 @@ use std::ops::{Bound, ControlFlow};
 
 pub use quorate_proto::quoratepb::Cost;
 
-/// The most work that one write may cost, in bytes processed. Applying this much takes about a quarter of a second.
+/// Maximum work of one write. Work estimates CPU time, and is counted in bytes processed. Applying a write with this
+/// much work takes about a quarter of a second.
 pub const WORK_MAX: u64 = 512 << 20;
 
-/// The fixed work of one operation or comparison, in addition to the keys that it visits.
+/// The base cost of each operation or comparison in a transaction, in bytes processed. The cost of the keys that it
+/// visits is added to this.
 const OPERATION_WORK: u64 = 1 << 10;
 /// The factor by which sorting a key or value costs more than visiting it.
 const SORT_FACTOR: u64 = 4;
 /// A put with `ignore_value` costs this many times the work of reading the old record, because it reads, verifies and
 /// rewrites the value.
 const KEEP_FACTOR: u64 = 3;
-/// The most operations and comparisons in a transaction that is proposed without measuring its cost; see `is_plain`.
+/// Maximum number of operations and comparisons in a plain transaction (see `is_plain`). A larger transaction always
+/// has its cost measured before it is proposed.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The extra work that a write may cost beyond its estimate on the first attempt, in addition to a proportional margin.
-/// It covers keys that are added between measuring and applying the write, such as the keys of other clients that queue
+/// A fixed margin that `allowance` adds to a write's estimated work on the first attempt, on top of a 25% margin. It
+/// covers keys that are created between measuring and applying the write, such as the keys of other clients that queue
 /// for the same lock.
 const SPARE_WORK: u64 = 256 << 10;
 /// Sets how many bytes a write may store beyond its estimate. The first attempt gets no extra bytes, and retry `n` gets
 /// `SPARE_STORED * 4^n`: 4 KiB, 16 KiB, and so on.
 const SPARE_STORED: u64 = 1 << 10;
-/// The most times that a write is proposed. A write is retried if it costs more when it is applied than its allowance
-/// (its estimate plus margins) permits. The margins `SPARE_WORK` and `SPARE_STORED` grow fourfold with each retry.
+/// Maximum number of attempts to propose one write. The apply loop refuses a write whose cost has grown beyond its
+/// allowance (its estimate plus margins), and the member then proposes it again. The margins `SPARE_WORK` and
+/// `SPARE_STORED` grow fourfold with each retry.
 pub const ATTEMPTS_MAX: u32 = 6;
 
-/// A callback that hides the size of values from a user who may not read them. It returns the size to assume for such a
-/// key's value, and `None` for a readable key. If the cost depended on the true size, the user could infer that size by
-/// testing which writes are refused.
+/// A callback that hides the sizes of values that the user may not read. Given a key, it returns `None` if the user may
+/// read the key, and otherwise the size to assume for its value. If the cost depended on the true size, the user could
+/// infer that size by testing which writes are refused.
 pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 
 /// Returns whether an operation's cost depends on the stored data, and not only on the size of the request. Such an
@@ -111,10 +115,10 @@ pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden
 /// The way in which a `Meter` accesses the key index.
 #[derive(Clone, Copy)]
 enum Source<'a> {
-    /// The apply loop already holds the lock.
+    /// The apply loop measures the cost. It already holds the lock on the state.
     Applying(&'a State),
-    /// Another thread measures. It takes the read lock for about `TURN_WORK` of work at a time, so that it does not
-    /// hold up the apply loop.
+    /// A thread other than the apply loop measures the cost. It releases the state's read lock after about every
+    /// `TURN_WORK` units of work, so that it does not hold up the apply loop.
     Shared(&'a Core),
 }
 
@@ -138,10 +142,10 @@ impl Source<'_> {
 /// A callback that returns the price of visiting one key with its versions.
 type Price<'a> = dyn FnMut(&State, &[u8], Versions<'_>) -> KeyPrice + 'a;
 
-/// The price of visiting one key.
+/// The result of visiting one key while `Meter::walk` iterates over a range.
 struct KeyPrice {
     work: u64,
-    /// Whether the walk ends with this key.
+    /// Whether the range request or comparison would stop at this key, so that later keys cost nothing.
     is_last: bool,
 }
 
@@ -177,7 +181,8 @@ impl<'a> Meter<'a> {
         Some(Cost { work: self.work, stored })
     }
 
-    /// Adds the work of a transaction, and returns the stored bytes of its larger branch.
+    /// Adds the work of a transaction to `self.work`. Returns the number of bytes that it may store, which is the
+    /// larger of the amounts that its two branches store.
     fn txn(&mut self, txn: &'a TxnRequest) -> Option<u64> {
         txn.compare.iter().try_for_each(|compare| self.compare(compare))?;
         Some(self.branch(&txn.success)?.max(self.branch(&txn.failure)?))
@@ -229,8 +234,9 @@ impl<'a> Meter<'a> {
     fn range(&mut self, range: &RangeRequest) -> Option<()> {
         let is_historic = range.revision > 0;
         let is_refused = |state: &State| range.revision < state.compact_revision || range.revision > state.revision;
-        // Two kinds of range visit no keys, and so add no work. A range at a compacted or future revision is refused. A
-        // `count_only` range at the newest revision gets its count from the index without visiting the keys.
+        // Two kinds of range request visit no keys, and so add no work here. A request for a compacted or future
+        // revision fails before it reads a key. A `count_only` request for the newest revision gets its count directly
+        // from the index.
         let needs_no_walk = if is_historic { self.source.with(is_refused) } else { range.count_only };
         if needs_no_walk {
             return Some(());

@@ -67,7 +67,7 @@ pub(crate) struct Applier<'a> {
     pub(crate) index: u64,
     /// Term of the log entry.
     pub(crate) term: u64,
-    /// Collects the compactions of the entry, whose background work starts after the entry.
+    /// Collects the compaction commands in the log entry. Their background work starts once the entry is applied.
     pub(crate) compacted: &'a mut Vec<AppliedCompaction>,
     /// The encoded `Author` message of the command that is being applied. It says who made the write, and when.
     pub(crate) author: &'a [u8],
@@ -94,9 +94,9 @@ impl<'a> Applier<'a> {
             let is_cluster = command.caller.as_ref().is_some_and(|caller| caller.cluster);
             match self.operate(operation, answer, if is_cluster { Issuer::Cluster } else { Issuer::Client }) {
                 Ok(body) => Ok(Reply { revision: self.state.revision, body }),
-                // The command needs a record that is broken on this member. Other members can probably read their copy
-                // and apply the command. Refusing it only here would make the states diverge, so report a disk error
-                // instead of a result.
+                // The command must read a stored record whose checksum is wrong on this member. Other members can
+                // probably read their copy and apply the command. Refusing it only here would make the states diverge,
+                // so report a disk error instead of a result.
                 Err(Failure::Outcome(Error::Corrupt)) => {
                     return Err(DiskError::corrupt("store", 0, "a transaction cannot read a record that it names"));
                 }
@@ -187,9 +187,9 @@ impl<'a> Applier<'a> {
                 Ok(ReplyBody::Done)
             }
             Some(Operation::DigestReport(report)) => Ok(self.record_digest(report)),
-            // `TimeMark` and the backup commands below change the state, but deliberately leave its digest unchanged.
-            // Members that run earlier releases do not store these changes, and all members must compute the same
-            // digest.
+            // `TimeMark` and the backup commands below change the state, but are deliberately left out of its digest,
+            // the hash by which members compare their states. Members that run earlier releases do not store these
+            // changes, and all members must compute the same digest.
             Some(Operation::TimeMark(mark)) => {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
@@ -219,8 +219,9 @@ impl<'a> Applier<'a> {
         author: &[u8],
         run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        // Drop the author if it is too long, or if the cluster is below feature level 3. Such a cluster may still run
-        // older releases, which cannot read a record that has an author.
+        // `author` says who made the write, and is stored with each changed key. Drop it if it is too long, or if the
+        // cluster is below feature level 3. Such a cluster may still run older releases, which cannot read a record
+        // that has an author.
         let is_kept = self.state.feature_level >= FeatureLevel::V0_3 && author.len() <= AUTHOR_BYTES_MAX;
         let author = if is_kept { author } else { &[] };
 
@@ -403,11 +404,11 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
-    /// Raises the cluster's feature level.
+    /// Raises the cluster's feature level, which enables the commands and file formats of a newer release.
     ///
-    /// The state's digest stays unchanged, as it does in release 0.2.0. The tools of that release verify a backup by
-    /// replaying its log and comparing digests, so both releases must compute the same digest for the commands that
-    /// both know.
+    /// The command is left out of the digest (the hash of the state), because release 0.2.0 leaves it out. The tools of
+    /// that release verify a backup by replaying its log and comparing digests. So this release and 0.2.0 must compute
+    /// the same digest for every command that both know.
     fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
@@ -424,8 +425,8 @@ impl<'a> Applier<'a> {
     }
 
     /// Sets the clock by which v2 keys expire to `time_ns`, the time that a command carries. From feature level 3 on,
-    /// that time comes from the leader's clock. Below that level it may come from any member's wall clock, so it is
-    /// ignored.
+    /// that time comes from the leader's clock. Below that level the function does nothing, because the time may come
+    /// from any member's wall clock.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -453,9 +454,8 @@ impl<'a> Applier<'a> {
     }
 
     /// Removes the v2 keys and folders whose deadline has passed at `request.time_ns`, a reading of the leader's clock.
-    /// The command is ignored if it entered the log in a different Raft term than the one in which the leader read its
-    /// clock. A key whose TTL was extended after that reading is safe, because the time is compared with the key's
-    /// current deadline.
+    /// Each key's current deadline is used, so a TTL that was extended after that reading is respected. The command is
+    /// ignored if it entered the log in a different Raft term than the one in which the leader read its clock.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
             self.note_v2_time(request.time_ns);
@@ -508,8 +508,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // `V2Shift` moves the deadlines of all v2 keys by the amount by which the leader has adjusted the clock that
-        // expires them. The leader adjusts that clock as soon as it proposes the command. If an alarm refused the
+        // The leader sometimes adjusts the clock by which v2 keys expire, and proposes `V2Shift` to move all their
+        // deadlines by the same amount. The clock changes as soon as the command is proposed. If an alarm refused the
         // command, the deadlines would not follow, and the keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
