@@ -10,7 +10,8 @@ use quorate_proto::quoratepb::{PeerMessage, RaftMessage};
 use quorate_proto::shape::{NoMessage, decode};
 use quorate_proto::shape::{QUORATEPB_PEERMESSAGE, QUORATEPB_RAFTMESSAGE};
 
-/// Checks and decodes a regular message from a peer.
+/// Decodes a message from a peer, and refuses it if it is malformed or nested too deeply. For the message that starts a
+/// snapshot stream, use [`snapshot_message`].
 pub fn peer_message(bytes: Bytes) -> Result<PeerMessage, NoMessage> {
     let message: PeerMessage = decode(bytes, &QUORATEPB_PEERMESSAGE)?;
     if let Some(Kind::Raft(message)) = &message.kind {
@@ -24,9 +25,11 @@ pub fn is_append(message: &PeerMessage) -> bool {
     matches!(&message.kind, Some(Kind::Raft(message)) if classify(message) == MessageClass::Append)
 }
 
-/// Returns whether the message belongs on the peer connection for bulk data: it carries commands, log entries, or store
-/// records for a repair. Such messages may be large, and those with commands or entries must stay in order. All other
-/// messages are small or rate-limited. They use a second connection, so that they do not wait behind bulk data.
+/// Returns whether the message is bulk data: commands, log entries, or store records for a repair.
+///
+/// A member has two connections to each peer. Bulk messages use one of them, because they may be large, and those with
+/// commands or entries must stay in order. All other messages are small or rate-limited. They use the other connection,
+/// so that they do not wait behind bulk data.
 pub fn is_bulk(message: &PeerMessage) -> bool {
     is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
 }

@@ -13,19 +13,20 @@ use quorate_proto::quoratepb::{ConfState, LogEntry};
 pub const FORMAT_VERSION: u32 = 2;
 /// The old format version, whose frames start with fixed bytes instead of a random number per segment (the mark).
 const UNMARKED_VERSION: u32 = 1;
-/// File offset of a segment's first frame. The header shares no disk sector with a frame, so a torn write of a frame
-/// cannot damage it.
+/// File offset of a segment's first frame. The gap after the segment's header keeps the header and the frames in
+/// different disk sectors, so a torn write of a frame cannot damage the header.
 pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 /// Every frame starts at a multiple of this many bytes.
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number reserved for an end mark. An end mark is a frame without a body that closes a segment, and says
-/// that another segment follows.
+/// The frame number reserved for an end mark: an empty frame that is written at the end of a segment once the next
+/// segment exists. Recovery uses it to notice that the newest segment file is missing.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
-/// Length of the part of the header that all format versions share, including its checksum.
+/// Length of the first part of a segment's header, including that part's checksum. The part has the same layout in all
+/// format versions.
 const COMMON_HEADER_BYTES: usize = 64;
 /// Maximum length of a frame's body, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 30;
@@ -120,7 +121,7 @@ fn is_sealed(bytes: &[u8]) -> bool {
     crc32c::crc32c(&bytes[..end]) == read_u32(bytes, end)
 }
 
-/// The fields that identify a frame and its place.
+/// The header fields that tie a frame to its segment and to its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Frame {
     /// The secret random number with which every frame of this segment starts.
@@ -131,7 +132,7 @@ pub(super) struct Frame {
     pub(super) number: u64,
 }
 
-/// Returns the length of a frame whose body has `body_bytes`, including header and padding.
+/// Returns the total length of a frame: its header, a body of `body_bytes`, and the padding.
 pub(super) fn frame_bytes(body_bytes: usize) -> u64 {
     ((FRAME_HEADER_BYTES + body_bytes) as u64).next_multiple_of(FRAME_ALIGNMENT)
 }
@@ -217,7 +218,7 @@ pub(super) enum Record<E> {
     Entry(E),
     /// Discards all entries and restarts the log after this snapshot.
     Snapshot(SnapshotPoint),
-    /// Names the last entry before this segment. It is the first record of every segment.
+    /// The index and term of the log's last entry when the segment was created. Every segment starts with this record.
     Position { index: u64, term: u64 },
     /// Marks a clean shutdown.
     Clean,

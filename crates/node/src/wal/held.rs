@@ -1,7 +1,8 @@
-//! Held segments: segments that the log has released but a continuous backup still needs.
+//! Held segments: old segment files that the write-ahead log no longer needs, but that a continuous backup has yet to
+//! read.
 //!
 //! A held segment stays in the log's folder under another name. It is never written to, and recovery ignores it. When
-//! the held segments exceed their size limit, the oldest are deleted first.
+//! the held segments together exceed a size limit, the oldest are deleted first.
 
 use super::Sealed;
 use quorate_store::error::DiskError;
@@ -36,7 +37,7 @@ impl Held {
     }
 
     /// Returns whether to keep a segment for the backup when the log drops it. The segment must have entries that the
-    /// backup needs, and must not exceed the size limit by itself.
+    /// backup needs, and must not be larger than `bytes_max`, the size limit for all held segments together.
     pub(super) fn wants(&self, segment: &Sealed) -> bool {
         self.from.is_some_and(|from| segment.index_max >= from) && segment.file_bytes <= self.bytes_max
     }
@@ -49,7 +50,8 @@ impl Held {
         self.release(disk, folder)
     }
 
-    /// Sets the first entry that the backup needs and the size limit, and deletes the segments that fall outside them.
+    /// Sets the index of the first entry that the backup needs, and the maximum total size of the held segments. Then
+    /// deletes the oldest held segments as long as they end before that entry or the total is too large.
     pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
         self.from = Some(from);
         self.bytes_max = bytes_max;

@@ -123,9 +123,9 @@ impl LogReader {
         Self { disk, folder: folder.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
     }
 
-    /// Returns consecutive entries from `from` on, about `bytes_max` in total. The result ends at or before `applied`,
-    /// the last index that this member's store has applied. If the first entries are gone from the log, the result
-    /// starts at the next entry that still exists.
+    /// Returns consecutive entries that start at the index `from` and have about `bytes_max` bytes in total. The result
+    /// ends at or before `applied`, the last index that this member's store has applied. If the entry `from` is gone
+    /// from the log, the result starts at the next entry that still exists.
     pub fn read(&mut self, from: u64, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
         if self.place.is_none() || from != self.next {
             self.seek(from)?;
@@ -154,9 +154,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // The commit index in the log may lag behind `applied`, but applied entries are committed too. The
-                // reader has reached the end of the log, so no unread frame can replace the buffered entries up to
-                // `applied`, and it may return them.
+                // The reader is at the end of the log, so no unread frame can replace a buffered entry. The store
+                // applies only committed entries. So treat all entries up to `applied` as committed, even if the commit
+                // index that was written to the log is lower.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -169,8 +169,8 @@ impl LogReader {
         let Some(place) = &mut self.place else { return Ok(false) };
         let mut records = place.next()?;
         if records.is_none() {
-            // This segment has no further frame, so look for the next segment file. Its number may not be consecutive,
-            // because the writer removes old segments unless they are held for the backup.
+            // This segment has no further frame, so look for the next segment file. Sequence numbers may be missing in
+            // between, because the writer may have deleted old segments that this reader has not read yet.
             let segments = segments(&*self.disk, &self.folder)?;
             let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
             // Read the current segment once more. Since the first attempt, the writer may have added a last frame to it
@@ -185,8 +185,8 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Continues after `index` when entries are missing from the log. Drops the buffered entries, because the reader
-    /// cannot know whether they were committed.
+    /// Skips a gap in the log that ends with the entry `index`, so that reading continues after that entry. Drops the
+    /// buffered entries, because the reader cannot know whether they were committed.
     fn continue_after(&mut self, index: u64) {
         if index >= self.next || !self.entries.is_empty() {
             self.entries.clear();
@@ -213,9 +213,10 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // The record names the last entry before this segment, and the reader expected another one. If
-                    // segments in between were deleted, they may have replaced the buffered entries, so drop those. If
-                    // the reader is only skipping ahead to `self.next`, the call does nothing.
+                    // The previous segment ended with the entry `index`, but the reader stands elsewhere. Either
+                    // segments in between were deleted: they may have replaced the buffered entries, so
+                    // `continue_after` drops the buffer. Or the reader has not reached `self.next` yet after a `seek`:
+                    // the buffer is then empty, and `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }
@@ -247,7 +248,8 @@ impl LogReader {
     }
 }
 
-/// Returns the file names of all segments, including held ones, by sequence number.
+/// Returns the file names of all segments by sequence number. This includes the old segments that are kept only for the
+/// backup (see the module `held`).
 fn segments(disk: &dyn Disk, folder: &str) -> Result<BTreeMap<u64, String>, DiskError> {
     let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
     let sequence = |name: &str| sequence_of(name).or_else(|| held::numbers(name).map(|(sequence, _)| sequence));

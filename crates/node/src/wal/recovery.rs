@@ -32,8 +32,9 @@ pub(super) struct LogFiles {
     /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
     /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
-    /// Whether any record has been read. The `Position` record that opens each segment sets `recovered.start` only if
-    /// it is the first record read. Later ones are checked against the entries read so far.
+    /// Whether any record has been replayed. Each segment starts with a `Position` record, which names the entry before
+    /// the segment. If that record is the first one replayed, it sets `recovered.start`. Otherwise it must match the
+    /// last entry replayed so far.
     has_records: bool,
 }
 
@@ -54,7 +55,8 @@ struct Replayed {
     end: u64,
 }
 
-/// Returns the identity in the oldest segment that has a valid header, or `None` if the folder has no log.
+/// Returns the cluster id and member id from the oldest segment that has a valid header, or `None` if the folder has no
+/// log.
 pub(super) fn identity_of(disk: &dyn Disk, folder: &str) -> Result<Option<Identity>, DiskError> {
     let mut damage = None;
     for sequence in sequences(disk, folder)? {
@@ -97,12 +99,12 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// Sequence number of the segment at which `recovered` starts. It is `None` if replay did not reach the end of the
-    /// log.
+    /// Sequence number of the segment at which `recovered` starts, if `recovered` reaches to the end of the log. It is
+    /// `None` if only the part before the damage, or nothing, was recovered.
     pub(super) first_sequence: Option<u64>,
 }
 
-/// Reads the part of a damaged log that is useful to a store at `applied_index`.
+/// Reads as much of a damaged log as a store can use that has applied all entries up to `applied_index`.
 ///
 /// Each segment begins with the index and term of the entry before it, so replay can start at any segment. If the store
 /// has already applied all entries of the damaged segments, the result is the log after those segments. Otherwise the
@@ -113,8 +115,8 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
     for sequence in sequences(disk, folder).unwrap_or_default() {
         let mut found = LogFiles::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
-            // The replayed log is usable if it leaves no gap after `applied_index`. It must also have records: a
-            // segment without any gives neither the log's position nor Raft's hard state.
+            // The replayed log is usable if it starts early enough to continue from `applied_index`. It must also have
+            // at least one record, because only records tell where the log starts and what Raft's hard state is.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
                 return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
@@ -197,7 +199,8 @@ fn replay_all(
     Ok(())
 }
 
-/// Reads a segment into memory, and checks its header against the file's name and length and the member's identity.
+/// Reads a segment into memory. Fails if its header shows that the file was renamed or truncated, or that it belongs to
+/// another member or cluster.
 fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_last: bool) -> Result<Segment, DiskError> {
     let path = segment_path(folder, sequence);
     let read = || -> io::Result<(Arc<dyn DiskFile>, Vec<u8>)> {
@@ -272,10 +275,13 @@ fn replay_segment(segment: &Segment, found: &mut LogFiles) -> Result<Frames, Dis
     Ok(Frames { last, end: offset, index_max })
 }
 
-/// Checks that the log really ends at `end`, by scanning the rest of the segment for valid frames. A frame is written
-/// only after the previous one is synced. So a later frame proves that the frame at `end` was once complete: it is
-/// damaged, not torn by a crash. A frame numbered `SUCCEEDED` is written only when the next segment exists, so it
-/// proves that this newer segment is missing.
+/// Checks that the log really ends at the offset `end`, by scanning the rest of the segment for valid frames.
+///
+/// A frame is written only after the previous one is synced. So a valid frame after `end` proves that the frame at
+/// `end` was once complete: it is damaged, not torn by a crash.
+///
+/// An end mark (a frame numbered `SUCCEEDED`) is written only after the next segment was created. The caller found no
+/// newer segment, so an end mark proves that a segment file is missing.
 fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskError> {
     let length = segment.bytes.len() as u64;
     for offset in (end..length).step_by(FRAME_ALIGNMENT as usize) {
@@ -293,12 +299,13 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
     Ok(())
 }
 
-/// Returns whether a frame of format version 1 that lies `distance` bytes after the end of the log can be genuine.
+/// Returns whether a frame that was found `distance` bytes after the end of the log can be a real frame. This check is
+/// needed only for format version 1.
 ///
-/// Version 1 frames do not start with a secret random number, so an old client value in a recycled segment file can
-/// look like a frame. The distance exposes some of these. A genuine end mark (`SUCCEEDED`) directly follows the last
-/// frame. Before any other genuine frame, there must be room for at least the headers of the missing frames, which are
-/// those from `next_frame` up to `number`.
+/// Version 1 frames do not start with a secret random number, so an old client value in a reused segment file can look
+/// like a frame. Some of these false frames lie at an impossible position. A real end mark (`SUCCEEDED`) directly
+/// follows the last frame. Any other real frame follows the frames `next_frame..number`, so `distance` must leave room
+/// for at least their headers.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -372,9 +379,10 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // This entry replaced one in an older segment, which is not being replayed. A segment is dropped only after
-            // the store has applied up to its highest index, so the store does not need this entry. The entries read so
-            // far belong to the replaced tail: discard them, and start the log just after this entry.
+            // This entry lies before the start of the replayed log: a new leader overwrote the log from an index in an
+            // older segment, which is not being replayed. The store does not need the entry, because a segment is
+            // dropped only after the store has applied up to that segment's highest index. The new leader has also
+            // overwritten all entries replayed so far. So discard them, and start the log just after this entry.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

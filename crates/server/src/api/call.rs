@@ -131,8 +131,8 @@ impl<B: Body<Data = Bytes> + Unpin> UnaryCall<B> {
                 let (call, put) = decode_and_authorize(request, method, bytes).await?;
                 kv::put(&call, put).await
             }
-            // A future is as large as its largest branch, so box all other methods to keep Range and Put calls small.
-            // The other methods are rarer or take long anyway, so the allocation matters little.
+            // An async function's future is as large as its largest branch. Boxing this branch keeps the future small
+            // for Range and Put. The other methods are rarer or take long anyway, so the allocation matters little.
             _ => Box::pin(dispatch::answer(request, method, bytes)).await,
         }
     }

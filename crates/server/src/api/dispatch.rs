@@ -41,8 +41,8 @@ pub(super) async fn decode_and_authorize<M: Action>(
     Ok((waiting.await?, message))
 }
 
-/// Decodes one message of a client's stream. The decoded message is used and dropped at once, so it needs no memory
-/// permit of its own.
+/// Decodes one message of a client's stream. Unlike `decode_and_authorize`, this function reserves no memory for the
+/// decoded message, because the caller uses and drops the message at once.
 pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes) -> Result<M, Status> {
     decode(bytes, method.shape(), 1).map_err(|status| malformed(method, status))
 }
@@ -150,8 +150,8 @@ fn malformed(method: Method, status: Status) -> Status {
     }
 }
 
-/// Adapts an error to the method's service. etcd's lock and election services keep the text of an error but send the
-/// code `Unknown`, unless the server is stopping.
+/// Returns the error that etcd would send for `method`. etcd's lock and election services send an error's text with the
+/// gRPC code `Unknown`, except for the error that the server is stopping. Errors of other services stay as they are.
 pub(super) fn failed(method: Method, status: Status) -> Status {
     let is_untyped = [Method::Lock.service(), Method::Campaign.service()].contains(&method.service());
     if is_untyped && status != STOPPED { Status { code: Code::Unknown, ..status } } else { status }

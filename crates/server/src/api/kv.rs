@@ -1,7 +1,8 @@
 //! The handlers of the KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
 //!
-//! Many connections share a client thread. So a handler waits for its connection's turn before large work
-//! (`turns::next`), and reports the work afterwards (`turns::made`).
+//! Many connections share one thread, and a round-robin scheduler (`turns`) divides its time among them. Before
+//! expensive work, a handler waits until the scheduler picks its connection (`turns::next`). Afterwards it tells the
+//! scheduler how much work it did (`turns::made`).
 
 use crate::api::checks::writes_nothing;
 use crate::api::header::header_only;
@@ -23,13 +24,13 @@ use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
 use std::time::Instant;
 
-/// Maximum work (see `apply::cost` in the store) of a transaction that `txn_left_to_read` tries to serve as a read. A
-/// more expensive transaction that contains writes is proposed without that attempt.
+/// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read, in the store's units of
+/// work (see its `apply::cost`). A more expensive transaction that contains writes goes straight to the Raft log.
 const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to read a transaction. An attempt fails if compaction removes the revision that it reads.
 const READINGS_MAX: usize = 8;
-/// The store's estimate of a read's work is divided by this before it is reported to `turns::made`. That function
-/// measures work in bytes of a reply, and building one such byte takes about as long as two units of the store's work.
+/// Divisor that converts the store's units of work into the unit of the thread's scheduler (`turns::made`), which is
+/// one byte of a reply. Building one byte of a reply takes about as long as two units of the store's work.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -45,7 +46,8 @@ async fn answer_range(call: &Authorized, request: &RangeRequest) -> Result<Reply
     answer(&call.header(reply.revision), reply, call.connection())
 }
 
-/// Retries a range that met a broken record, as long as a repair is in progress and has not timed out.
+/// Retries a range request that failed because a stored record has a wrong checksum. Keeps retrying while the member
+/// fetches a good copy of the record from another member, up to a timeout.
 async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
     let mut repair = RepairWait::default();
     loop {
@@ -63,8 +65,8 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
     Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
 }
 
-/// Reads a range. If the reply may be large, this first lets other connections of this thread do their share of large
-/// work (`turns::next`). The caller can then encode the reply without waiting again.
+/// Reads a key or a range of keys. If the reply may be large, this function waits until the thread's round-robin
+/// scheduler picks the connection (`turns::next`). The caller can then encode the reply without waiting again.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;
@@ -85,7 +87,7 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
     Ok(*reply)
 }
 
-/// Reads a range of keys. A long range moves to another thread.
+/// Reads a range of keys. A long scan runs on another thread, so that it does not block this thread's connections.
 async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     turns::next(call.connection().number()).await;
     let started = Instant::now();
@@ -149,9 +151,12 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// Tries to serve a transaction that contains writes as a read. This works if the branches that its comparisons choose
-/// contain no writes, and costs a linearizable read instead of an entry in every member's log. Returns `None` if the
-/// transaction must be proposed. A failed read also gives `None`, so that the client gets the proposal's result.
+/// Tries to answer a transaction without proposing it, although some of its branches write. This is possible if its
+/// comparisons choose only branches without writes. The transaction then costs a linearizable read instead of an entry
+/// in every member's log.
+///
+/// Returns `None` if the transaction must be proposed. Also returns `None` if reading the store fails, so that the
+/// client gets the result of a proposal instead of that error.
 ///
 /// The comparisons are evaluated twice. The first evaluation uses possibly stale local state, and only decides whether
 /// to try. The second follows the read barrier and produces the reply from a single revision. So the reply is the same
@@ -177,15 +182,15 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     match call.member().read_barrier().await {
-        // The member refused the read barrier. The client sent a write, so propose the transaction and return the
-        // outcome of that proposal, not the error of a read.
+        // The read was refused, for example because the cluster has no leader. The client sent a write, and should not
+        // get the error of a read. So return `None`, which makes the caller propose the transaction.
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }
 
     let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
-    // Check the permission again even if users and roles are unchanged: it also depends on the keys attached to the
-    // transaction's leases, which may have changed.
+    // Check the permission again, even if users and roles are unchanged. A put with a lease needs write permission for
+    // all keys attached to that lease, and keys may have been attached since the first check.
     Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
 }
 

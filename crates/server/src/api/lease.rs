@@ -42,7 +42,8 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// The cost of listing one key or lease, for `turns::made`: it takes as long as encoding this many bytes of a reply.
+/// The cost that is reported to the thread's scheduler (`turns::made`) for listing one key or lease. The unit is the
+/// time needed to encode one byte of a reply.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {
@@ -102,9 +103,9 @@ struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// Urgency of the next renewal. A stream's first renewal is `Awaited`, so the member processes it at once: clients
-    /// open a new stream for a single renewal that the application waits for. Later renewals are `Background`, so the
-    /// member may delay them to form a batch: they are the periodic renewals of a long-lived stream.
+    /// Whether the member must process the next renewal at once (`Awaited`), or may delay it to form a batch
+    /// (`Background`). Only a stream's first renewal is `Awaited`, because a client opens a new stream when its
+    /// application waits for a single renewal. Later renewals are the periodic ones of a long-lived stream.
     urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,
@@ -169,7 +170,7 @@ impl<B: Body<Data = Bytes> + Unpin> Stream for Renewals<B> {
             return Poll::Ready(Some(Ok(Chunk { bytes, messages })));
         }
 
-        // The stream ends only when no renewal is in flight.
+        // Even after the client has closed its side, end the stream only when all renewals in flight are answered.
         match &mut renewals.end {
             Some(end) if renewals.under_way.is_empty() => {
                 let end = std::mem::replace(end, Ok(()));
@@ -204,8 +205,9 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     Ok(framed(&LeaseKeepAliveResponse { header, id, ttl: ttl_s.unwrap_or(0) }))
 }
 
-/// Renews a lease through the log, because members of release 0.2.0 or older learn of renewals in no other way. Returns
-/// the TTL in seconds, or `None` if the lease does not exist.
+/// Renews a lease by proposing a command to the Raft log. This is used while the cluster may have members of release
+/// 0.2.0 or older, which learn of renewals in no other way. Returns the TTL in seconds, or `None` if the lease does not
+/// exist.
 async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status> {
     match call.propose(Operation::LeaseRenew(LeaseRenew { id })).await.map(|applied| applied.body) {
         Ok(ReplyBody::Lease { ttl_s, .. }) => Ok(Some(ttl_s)),

@@ -32,10 +32,10 @@ const PIECE_BYTES: usize = 64 << 10;
 /// Bytes of records in one message of a RangeStream reply.
 const MESSAGE_BYTES: usize = 1 << 20;
 
-/// Size of the largest message that gRPC-Go sends.
+/// Maximum size of a reply message, in bytes. It is the default send limit of gRPC-Go, the library that etcd uses.
 const ANSWER_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// Tag of `RangeStreamResponse.range_response`.
+/// The protobuf tag (field number and wire type) of `RangeStreamResponse.range_response`.
 const TAG_RANGE_RESPONSE: u8 = 0x0a;
 
 /// The source of a reply's records. The trait lets tests supply records without a store.
@@ -92,8 +92,8 @@ struct Unsent<R> {
     /// Encoded size of the records that are not read yet. It comes from the key index, and `take` fails if the records
     /// turn out to have a different size.
     bytes: u64,
-    /// Memory permit for the positions and keys of the unsent records. They stay in memory until the client reads the
-    /// reply, and count against its connection's memory limit.
+    /// Charges the connection for the memory that `records` uses: the keys and file positions of the records to send.
+    /// This memory stays in use until the client has read the reply.
     _held: Option<MemoryPermit>,
 }
 
@@ -117,7 +117,8 @@ impl<R: Records> Unsent<R> {
         Ok(())
     }
 
-    /// Appends records like [`Self::take`], but waits a limited time for the repair of a broken record.
+    /// Appends records like [`Self::take`]. If a record has a wrong checksum, waits a limited time for the member to
+    /// fetch a good copy from another member.
     async fn take_awaiting_repair(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Status> {
         let mut repair = RepairWait::default();
         loop {
@@ -215,8 +216,8 @@ fn answer_records<R: Records>(
     Ok(Reply::Message(Bytes::from(out)))
 }
 
-/// Returns the error for records that do not add up to the announced length, which is a bug in Quorate. The call must
-/// fail, or the client would misread where the message ends.
+/// Returns the error for a reply whose records differ in size from the length that was computed for the message. Such a
+/// mismatch is a bug in Quorate. The call must fail, or the client would misread where the message ends.
 fn miscounted() -> Status {
     Status::new(Code::DataLoss, "quorate: an answer's records are not of the size that the index says")
 }
@@ -229,7 +230,8 @@ fn in_pieces<R: Records>(
     total: usize,
     connection: &Opened,
 ) -> ChunkStream {
-    // Allocate only the head here, because the stream may wait a long time before its first piece is read.
+    // Allocate only the start of the message here: the gRPC length prefix and the response header. The buffer for
+    // records is allocated later, because a slow client may not ask for the first piece for a long time.
     let mut head = Vec::with_capacity(FRAME_HEAD_BYTES + header_bytes(header));
     put_frame_head(&mut head, total);
     put_header(&mut head, header);

@@ -39,82 +39,87 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 use tokio::time::Interval;
 
-/// Maximum bytes of events that the hub queues for one stream.
+/// Maximum total size of the events that the store's watch hub queues for one stream, in bytes.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum number of watchers on one stream.
 const WATCHERS_MAX: usize = 200_000;
 
-/// Estimated memory of one watcher in this module and in the hub, without its keys.
+/// Estimated bytes of memory that one watcher uses here and in the store's watch hub, not counting its key range.
 const WATCHER_BYTES: usize = 640;
 
-/// Target size in bytes of a chunk: a batch of responses that is passed to the connection at once. It limits both the
-/// events taken from the hub (though a revision is never split) and the responses to the client's requests. Each client
-/// has its own chunk, which is encoded without yielding. A small size keeps many slow clients from using much memory or
-/// delaying other clients.
+/// Target size of a chunk, in bytes. A chunk is a batch of responses that is passed to the connection at once. The size
+/// applies to events and to the responses to the client's requests. A chunk may exceed it, for example because the
+/// events of one revision are taken together.
+///
+/// The size is small for two reasons. Each slow client keeps a chunk in memory. And while a chunk is encoded, the
+/// thread serves no other client.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Maximum number of the client's requests that one poll of the stream handles. Together they take well below a
+/// Maximum number of the client's requests that one poll of the stream handles. Handling this many takes well under a
 /// millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// The cost of handling one request, for `turns::made`: it takes as long as encoding this many bytes of a reply.
+/// The cost that is reported to the thread's scheduler (`turns::made`) for handling one request. The unit is the time
+/// needed to encode one byte of a reply.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// The cost of taking one event from the hub and sending it, for `turns::made`: it takes as long as encoding this many
-/// bytes of a reply. So a small event costs far more than its size suggests.
+/// The cost that is reported to the thread's scheduler (`turns::made`) for sending one event, however small it is. The
+/// unit is the time needed to encode one byte of a reply.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
 const NO_WATCHER: i64 = -1;
 
-/// Lets the hub wake the stream's task from any thread.
+/// Lets the store's watch hub wake the stream's task from any thread.
 #[derive(Default)]
 struct Wakeup {
-    /// Whether the hub may have deliveries for the stream.
+    /// Whether the watch hub may have deliveries (events or notifications) queued for the stream.
     is_signaled: AtomicBool,
     waker: AtomicWaker,
 }
 
-/// The state of one Watch call. It is the stream of that call's responses.
+/// The state of one Watch call. It implements `Stream`, and yields the call's responses.
 struct WatchCall<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     /// Whether the client has closed its side of the stream. Its watchers continue to get events.
     half_closed: bool,
-    /// The call's stream in the hub. It is opened for the first authorized watcher.
+    /// The handle through which the store's watch hub delivers this call's events. It is `None` until the first request
+    /// to create a watcher has been authorized.
     stream: Option<WatchStream>,
     wakeup: Arc<Wakeup>,
     /// Estimated memory of each watcher, by watch id.
     sizes: BTreeMap<i64, usize>,
-    /// The memory permit for the sum of `sizes`.
+    /// Charges the connection for the memory of its watchers on this stream, which is the sum of `sizes`.
     held: MemoryPermit,
     /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
     /// Timer for progress notifications. It starts with the first watcher that asks for them.
     progress: Option<Interval>,
-    /// Decides on further notifications for a client that requests progress often.
+    /// Decides when to send extra progress notifications, which only clients that request progress often get.
     eager: EagerProgress,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
-    /// A request to create a watcher that waits for a read barrier or a rate limit. The stream reads no further
-    /// requests until this one is handled.
+    /// A create request that is waiting for a read barrier or a rate limit. The stream reads no further requests until
+    /// this one is handled.
     deferred: Option<DeferredRequest>,
-    /// Deliveries that did not fit into the previous chunk. A single revision can cause deliveries to many watchers.
+    /// Events and notifications that were taken from the watch hub, but did not fit into the previous chunk of
+    /// responses. This happens when one revision has events for many watchers.
     unsent: VecDeque<Delivery>,
-    /// Revisions whose events are too large to encode at once, with one entry for each watcher. They are sent one
-    /// fragment at a time, before the deliveries in `unsent`.
+    /// Batches of events that are too large to encode at once, at most one for each watcher. They are sent one fragment
+    /// at a time, before the deliveries in `unsent`.
     large: VecDeque<LargeEvents>,
-    /// Events of the first revision in `large` that are read but not sent yet.
+    /// Events of the first batch in `large` that are encoded but not sent yet.
     read_ahead: Vec<Bytes>,
-    /// The memory permit for `unsent`, `large` and `read_ahead`.
+    /// Charges the connection for the memory of `unsent`, `large` and `read_ahead`.
     unsent_held: Option<MemoryPermit>,
-    /// The pending wait until the thread's scheduler (`turns::next`) lets this connection do large work.
+    /// Set while the stream waits for the thread's round-robin scheduler (`turns::next`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
 }
 
-/// A request to create a watcher that must wait for a read barrier or for one of the operator's rate limits.
+/// A client's request to create a watcher, put aside until a read barrier completes or a rate limit admits it.
 struct DeferredRequest {
     wait: Admission,
     /// The stage from which the request continues when `wait` completes.
@@ -127,8 +132,8 @@ struct DeferredRequest {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
-    /// The client's token was newer than this member's state, so the request has waited for a read barrier. The barrier
-    /// may have failed.
+    /// The client's auth token was issued in a state that this member had not applied yet. So the request has waited
+    /// for the member to catch up (a read barrier). That wait may have failed.
     CaughtUp,
     /// The request has waited for the operator's rate limits, and may proceed.
     Admitted,
@@ -139,7 +144,8 @@ struct WatcherAuth {
     call: Authorized,
     key: Bytes,
     range_end: Bytes,
-    /// Auth revision of the latest check by `reauthorize`, or 0 before the first one.
+    /// The auth revision (the version of users and roles) at which `reauthorize` last checked this watcher, or 0 before
+    /// the first check.
     checked_revision: u64,
 }
 
@@ -195,7 +201,8 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             }
         }
 
-        // The hub counts pending deliveries as sent, so its progress would be ahead of them.
+        // Request an extra progress notification only if no events wait in `unsent` or `large`. The watch hub regards
+        // those events as sent, so it would report a revision whose events the client has not received yet.
         if call.unsent.is_empty() && call.large.is_empty() && call.eager.poll_check(cx, call.sizes.len()) {
             call.request_progress(&mut chunk, Instant::now());
         }
@@ -236,7 +243,8 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
-    /// If the client thread is busy with large work, waits until its round-robin scheduler picks this connection.
+    /// If this thread has used up its budget for expensive work, waits until the thread's round-robin scheduler
+    /// (`turns`) picks this connection. Otherwise it is ready at once.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() && turns::are_taken() {
             self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
@@ -248,7 +256,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(())
     }
 
-    /// Takes the stream's deliveries from the hub, and puts as many into the chunk as fit. The rest stays pending.
+    /// Takes the stream's deliveries (events and notifications) from the store's watch hub, and puts as many into the
+    /// chunk as fit. The rest waits in `unsent` and `large`.
     fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
         debug_assert!(self.unsent.is_empty() && self.large.is_empty(), "pending deliveries must be sent first");
 
@@ -267,15 +276,16 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.large = large.into();
         self.unsent = unsent.into();
 
-        // The hub may hold more than `CHUNK_BYTES`, so the next poll must ask it again.
+        // Only about `CHUNK_BYTES` were taken, and the watch hub may have more. Set the flag again, so that the next
+        // poll takes the rest.
         self.wakeup.is_signaled.store(true, Ordering::Release);
         self.reauthorize(chunk);
         self.send_pending(chunk, started)?;
 
         // Charge the connection for the deliveries that stay in memory.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // Entries of `large` for different watchers share the same events in memory, so count only the largest
-            // entry. Add two messages of the maximum size for the events that `send_pending` reads ahead.
+            // Watchers that get the same events share them in memory, so count only the largest batch in `large`. Add
+            // two messages of the maximum size for the events that `send_pending` keeps in `read_ahead`.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -283,14 +293,15 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(Ok(()))
     }
 
-    /// Puts the next fragment of a large revision into the chunk. If there is none, puts in the next deliveries.
+    /// Puts the next fragment of the first batch in `large` into the chunk. If `large` is empty, fills the chunk from
+    /// `unsent` instead.
     fn send_pending(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
         let Some(large) = self.large.front_mut() else {
             self.deliver(chunk, started);
             return Ok(());
         };
 
-        // Read events until they fill a fragment, or the revision has no more.
+        // Read events until they fill a fragment, or the batch has no more.
         let gate = self.request.gate();
         let mut bytes: usize = self.read_ahead.iter().map(Bytes::len).sum();
         while bytes <= gate.message_bytes_max()
@@ -383,7 +394,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Puts the stream's progress into the chunk. If events are outstanding, the hub delivers the progress after them.
+    /// Asks the watch hub which revision all watchers of the stream have reached, and puts a progress notification with
+    /// that revision into the chunk. If a watcher still has events to receive, the hub delivers the notification later,
+    /// after those events.
     fn request_progress(&mut self, chunk: &mut Gathered, started: Instant) {
         self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
         self.deliver(chunk, started);
@@ -405,8 +418,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         let (wait, progress) = match &outcome {
             None => {
-                // The token is newer than this member's state, so wait for a read barrier. Ignore its failure: the next
-                // attempt then checks the token against the state that this member has applied.
+                // This member has not yet applied the state in which the auth token was issued, so wait until it has
+                // caught up. If that wait fails, go on anyway: the next attempt checks the token against the state that
+                // the member has by then.
                 let request = self.request.clone();
                 (async move { request.catch_up().await.or(Ok(())) }.boxed(), Progress::CaughtUp)
             }
@@ -420,9 +434,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         None
     }
 
-    /// Creates a watcher in the hub, and puts the confirmation or the refusal into the chunk.
+    /// Registers a watcher with the store's watch hub, and puts the confirmation or the refusal into the chunk.
     fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut Gathered) {
-        // The keys count twice, because the hub may keep its own copy.
+        // Count `key` and `range_end` twice, because both this module and the store's watch hub may keep a copy.
         let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
         if !self.held.grow_by(bytes) {
             return self.refuse(request, &refusal_text(WatchRefused::TooMany), chunk);
@@ -473,12 +487,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
-    /// Cancels the watchers that have pending deliveries and whose user has lost the permission, and drops these
-    /// deliveries.
+    /// Checks the permission of each watcher that has deliveries in `unsent` or `large`. If the watcher's user may no
+    /// longer read its keys, cancels the watcher and drops its deliveries.
     ///
-    /// This must run after the deliveries were taken from the hub. If a permission was revoked before one of their
-    /// events was written, the store has applied that revocation by now, and this check sees it. So a watcher gets no
-    /// event that was written after its user lost the permission.
+    /// This must run after the deliveries were taken from the watch hub. The store has then applied everything up to
+    /// their newest event, including any earlier revocation of a permission. So a watcher gets no event that was
+    /// written after its user lost the permission.
     fn reauthorize(&mut self, chunk: &mut Gathered) {
         if self.authorized.is_empty() {
             return;
@@ -524,7 +538,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.eager.forget(watch_id);
     }
 
-    /// Moves unsent deliveries into the chunk until it is full. The metrics measure the time since `started`.
+    /// Moves deliveries from `unsent` into the chunk until the chunk is full. Records the time since `started` in the
+    /// watch latency metrics.
     fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
         let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
@@ -549,7 +564,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                     chunk.put(&Fields::new(&header, watch_id), &[]);
                 }
                 Delivery::Compacted { watch_id, compact_revision } => {
-                    // As in etcd, this header has no revision.
+                    // As in etcd, the response that cancels a watcher because of compaction has revision 0 in its
+                    // header.
                     header.revision = 0;
                     self.forget(watch_id);
                     chunk.put(&Fields { canceled: true, compact_revision, ..Fields::new(&header, watch_id) }, &[]);
@@ -598,7 +614,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 }
 
-/// Opens a stream in the hub that signals `wakeup` when it has deliveries.
+/// Registers a stream with the store's watch hub. The hub signals `wakeup` when it has deliveries for the stream.
 fn open_stream(call: &Authorized, wakeup: Arc<Wakeup>) -> WatchStream {
     let wake = Arc::new(move || {
         if !wakeup.is_signaled.swap(true, Ordering::AcqRel) {

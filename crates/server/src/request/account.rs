@@ -17,16 +17,17 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// A call that takes at least this long is added to the operator's list of notable calls as slow. If
-/// `--warning-unary-request-duration` is shorter, that duration applies instead.
+/// A call that takes at least this long counts as slow, and is added to the list of notable calls that operators can
+/// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
 const SLOW: Duration = Duration::from_millis(100);
-/// A call whose request or reply has at least this many bytes is added to the list of notable calls as large.
+/// A call counts as large if its request or reply has at least this many bytes. Like a slow call, it is added to the
+/// list of notable calls that operators can query.
 const LARGE_BYTES: u64 = 1_000_000;
-/// Maximum number of bytes that are copied from a key for the statistics. The rankings of the busiest keys cut a key to
-/// fewer bytes anyway, so they lose nothing.
+/// Maximum number of bytes of a key that are copied for the statistics. The rankings of the busiest keys keep an even
+/// shorter prefix of each key, so this limit does not affect them.
 const KEY_BYTES_MAX: usize = 256;
-/// The units of work (see `apply::cost` in the store) that it costs to visit one key of typical length. Dividing a
-/// read's work by this estimates the number of keys that it visited.
+/// The cost of visiting one key of typical length, in the store's units of work (see its `apply::cost`). A read's work
+/// divided by this constant is an estimate of how many keys the read visited.
 const KEY_WORK: u64 = 160;
 
 /// Facts that are collected while a call runs, and reported to the statistics and the audit log when it ends.
@@ -37,8 +38,8 @@ pub(super) struct Notes {
     key: OnceLock<Bytes>,
     /// The number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
-    /// The store's units of work for reading a transaction. Unlike `keys_touched`, this includes the keys that the
-    /// comparisons visit.
+    /// The work that the store did to answer a transaction as a read (see its `apply::cost`). Unlike `keys_touched`,
+    /// this also covers the keys that the transaction's comparisons visit.
     txn_work: AtomicU64,
     /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
@@ -46,7 +47,7 @@ pub(super) struct Notes {
     pub(super) revision: AtomicI64,
     /// The bytes of a streamed reply that were sent so far.
     pub(super) streamed: AtomicU64,
-    /// The lease that the call has granted, or 0.
+    /// The id of the lease that the call has granted, or 0 if it has granted none.
     pub(super) granted: AtomicI64,
     pub(super) effects: Mutex<Effects>,
 }
@@ -54,7 +55,7 @@ pub(super) struct Notes {
 /// What the operations of a call did. It is noted only for the audit log.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// Whether the comparisons held, for a transaction and then for each nested one that ran.
+    /// The `succeeded` flag of the call's transaction, followed by that of each nested transaction that ran.
     pub(super) branches: Vec<bool>,
     /// The number of keys that each deletion removed, in the order in which the deletions ran.
     pub(super) deleted: Vec<i64>,
@@ -65,7 +66,8 @@ pub(super) struct Ended<'a> {
     pub(super) method: &'a str,
     pub(super) outcome: Outcome<'a>,
     pub(super) started: Instant,
-    /// The call's duration. It is `None` if clients decide how long the call lasts, as for a watch or a lock.
+    /// The call's duration. It is `None` for calls such as Watch and Lock, whose duration depends on clients and says
+    /// nothing about the server's speed.
     pub(super) took: Option<Duration>,
     pub(super) bytes_in: u64,
     pub(super) bytes_out: u64,
@@ -116,8 +118,8 @@ impl Request {
 
     /// Returns about how many keys the call has visited or deleted.
     fn keys_touched(&self) -> u64 {
-        // Estimate a transaction's keys from its work, but ignore an estimate below 100: the work of a small
-        // transaction is mostly the fixed cost of its operations.
+        // Estimate from a transaction's work how many keys it visited. Ignore an estimate below 100 keys, because the
+        // work of a small transaction is mostly the fixed cost of its operations.
         let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
         self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
     }
@@ -173,7 +175,7 @@ impl Request {
         }
     }
 
-    /// Counts the watchers that a stream has gained or lost.
+    /// Adds `change`, which may be negative, to the number of watchers in the connection's statistics.
     pub(crate) fn count_watchers(&self, change: i64) {
         if let Some(client) = self.client() {
             client.watchers.fetch_add(change.cast_unsigned(), Relaxed);
@@ -255,7 +257,8 @@ impl Request {
         }
     }
 
-    /// Returns the audit log if it could record a call of this kind and outcome.
+    /// Returns the audit log, or `None` if the call need not be reported to it. That is the case if auditing is off, or
+    /// if the call is a read that was not refused and no audit rule records such reads.
     pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
         let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
         self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
