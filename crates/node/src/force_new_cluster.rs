@@ -5,7 +5,7 @@
 //! membership changes, so every later start finds the same members. The existing log is kept, including entries that
 //! this member did not know to be committed, because a quorum may have acknowledged them.
 
-use crate::api::{HardState, Persist};
+use crate::api::{HardState, Persist, SnapshotPoint};
 use crate::consensus::{MembersStep, change_context, change_entry};
 use crate::wal::Recovered;
 use bytes::Bytes;
@@ -22,6 +22,18 @@ use std::collections::BTreeSet;
 /// durable before the node starts, or `None` if the member is alone already. Returns an error with the reason if this
 /// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
+    // After a crash during the installation of a snapshot, the store is ahead of the log. The node would discard such a
+    // log, and the new entries with it. So restart the log at the store's position first.
+    let snapshot = (recovered.term_at(store.applied_index) != Some(store.applied_term)).then(|| SnapshotPoint {
+        index: store.applied_index,
+        term: store.applied_term,
+        conf_state: store.conf_state.clone(),
+    });
+    if let Some(point) = &snapshot {
+        recovered.start = point.clone();
+        recovered.entries.clear();
+    }
+
     // Keep the whole log, unless an uncommitted entry removes or replaces this member. In that case drop that entry and
     // all later ones. The whole log is marked as committed below, so the entry would remove the only member that is
     // left.
@@ -58,7 +70,7 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         return Err("another member was taking this one's place and has the same data: use --force-new-cluster there"
             .to_owned());
     }
-    if others.is_empty() && is_voter {
+    if others.is_empty() && is_voter && snapshot.is_none() {
         return Ok(None);
     }
 
@@ -77,7 +89,7 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     let hard_state = HardState { term, commit: last + entries.len() as u64, ..recovered.hard_state };
     recovered.hard_state = hard_state;
     recovered.entries.extend(entries.iter().cloned());
-    Ok(Some(Persist { number: 0, hard_state: Some(hard_state), entries, snapshot: None }))
+    Ok(Some(Persist { number: 0, hard_state: Some(hard_state), entries, snapshot }))
 }
 
 /// Returns whether the entry removes or replaces the member `id`.
@@ -110,7 +122,6 @@ fn change_to(change: Option<(u64, Action)>, index: u64, term: u64) -> LogEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::SnapshotPoint;
     use quorate_proto::quoratepb::ConfState;
     use quorate_store::meta::members::Membership;
 
@@ -126,19 +137,38 @@ mod tests {
         let hard_state = HardState { term: 2, vote: 0, commit: 3 };
         let start = SnapshotPoint::default();
         let mut recovered = Recovered { hard_state, entries: (1..=6).map(at).collect(), start, clean: false };
-        let store = Position {
-            applied_index: 2,
-            applied_term: 1,
-            conf_state: ConfState { voters: MEMBERS.to_vec(), ..ConfState::default() },
-            members: Membership::new(MEMBERS.map(|id| Member { id, ..Member::default() })),
-            ..Position::default()
-        };
+        let store = store_at(2, 1);
 
         let persist = force_new_cluster(1, &mut recovered, &store)?.expect("it is not alone yet");
         assert_eq!(persist.hard_state, Some(recovered.hard_state));
         assert_eq!(recovered.hard_state.commit, recovered.entries.last().unwrap().index);
         assert!(recovered.entries.ends_with(&persist.entries));
         Ok(recovered.entries)
+    }
+
+    /// The member crashed after it had installed a snapshot, and before it had recorded that in its log.
+    #[test]
+    fn the_removals_follow_a_store_that_is_ahead_of_the_log() {
+        for (index, term) in [(50, 2), (5, 2)] {
+            let entries = (1..=6).map(|index| LogEntry { index, term: 1, ..LogEntry::default() }).collect();
+            let mut recovered = Recovered { entries, ..Recovered::default() };
+            let store = store_at(index, term);
+
+            let persist = force_new_cluster(1, &mut recovered, &store).unwrap().unwrap();
+            let point = SnapshotPoint { index, term, conf_state: store.conf_state };
+            assert_eq!((persist.snapshot, &persist.entries[..]), (Some(point.clone()), &removals(index + 1)[..]));
+            assert_eq!((recovered.start, recovered.entries), (point, persist.entries));
+        }
+    }
+
+    fn store_at(applied_index: u64, applied_term: u64) -> Position {
+        Position {
+            applied_index,
+            applied_term,
+            conf_state: ConfState { voters: MEMBERS.to_vec(), ..ConfState::default() },
+            members: Membership::new(MEMBERS.map(|id| Member { id, ..Member::default() })),
+            ..Position::default()
+        }
     }
 
     fn removals(from: u64) -> [LogEntry; 2] {
