@@ -415,7 +415,7 @@ impl<W> ApplyLoop<W> {
     fn lose_records(&mut self) {
         if !self.is_quarantined() {
             let reason = self.store.reader().corrupt_reason().unwrap_or_default();
-            self.quarantine(format!("{reason}; no other member could give the broken records"));
+            self.quarantine(format!("{reason}; the broken records could not be fetched one by one"));
         }
     }
 

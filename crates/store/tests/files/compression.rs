@@ -165,7 +165,8 @@ fn either_directory_opens_the_file_and_a_scrub_restores_the_other() {
     let contents = sound.disk.contents(path).unwrap();
     let places = [50, contents.len() - 50];
 
-    for byte in places {
+    let header = 5;
+    for byte in places.into_iter().chain([header]) {
         let damaged = sound.copy().unwrap();
         damaged.disk.flip_bit(path, byte, 0);
         let report = verify(&damaged.disk.handle(), "store");

@@ -6,7 +6,9 @@
 use super::generations::{StoreFolder, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
-use crate::storage::revlog::{RevLog, RevLogConfig, has_broken_directory, segment_path, verify_segment};
+use crate::storage::revlog::{
+    RevLog, RevLogConfig, has_broken_directory, has_only_broken_footer, segment_path, verify_segment,
+};
 use quorate_proto::quoratepb::Checkpoint;
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ pub struct StoreReport {
     pub records: u64,
     /// What is wrong.
     pub errors: Vec<DiskError>,
-    /// Files that are broken and exist twice: the member does without, and writes them anew.
+    /// Broken parts that exist twice or follow from the rest: the member does without, and writes them anew.
     pub redundant: Vec<DiskError>,
 }
 
@@ -52,9 +54,10 @@ pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
         report.segments += 1;
         report.bytes += reference.length;
         if let Err(error) = verify_segment(&**disk, &folder, reference) {
-            report.errors.push(error);
+            let can_start = has_only_broken_footer(&**disk, &folder, reference);
+            if can_start { &mut report.redundant } else { &mut report.errors }.push(error);
         } else if has_broken_directory(&**disk, &folder, reference) {
-            let what = "one of the two directories of a compressed segment is broken";
+            let what = "the header or one of the two directories of a compressed segment is broken";
             report.redundant.push(DiskError::corrupt(segment_path(&folder, reference.id), 0, what));
         }
     }

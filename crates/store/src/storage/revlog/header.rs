@@ -4,6 +4,8 @@
 //! "QSEG" | format version u32 | id u32 | crc32c u32 (of these)
 //! ```
 
+use crate::kv::encode::u32_at;
+
 /// The header's length, and the offset of the first record.
 pub(crate) const HEADER_BYTES: u32 = 16;
 pub(super) const MAGIC: [u8; 4] = *b"QSEG";
@@ -25,4 +27,9 @@ pub(super) fn encode_header_of(id: u32, version: u32) -> [u8; HEADER_BYTES as us
     let checksum = crc32c::crc32c(&header[..12]);
     header[12..].copy_from_slice(&checksum.to_le_bytes());
     header
+}
+
+/// Returns whether the bytes are a header with a correct checksum, of any version and segment.
+pub(super) fn is_intact_header(header: &[u8]) -> bool {
+    header.len() == HEADER_BYTES as usize && header[..4] == MAGIC && crc32c::crc32c(&header[..12]) == u32_at(header, 12)
 }

@@ -54,7 +54,7 @@ pub(crate) use record::{Reader, decode, key_fields};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{Salvaged, salvage};
 pub(crate) use scan::{
-    Blocks, check_segment, complete_segment, copy_records, has_broken_directory, is_complete, repair_derived_parts,
-    verify_segment,
+    Blocks, check_segment, complete_segment, copy_records, has_broken_directory, has_only_broken_footer, is_complete,
+    repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, segment_path};

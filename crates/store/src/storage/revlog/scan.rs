@@ -151,7 +151,14 @@ pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskErr
     segment.compressed().map_or(Ok(()), |file| file.write_ends(reference.id).map_err(|error| segment.io(error)))
 }
 
-/// Returns whether a compressed file has lost one of its two directories.
+/// Returns whether a sealed segment's footer is broken, but can be rebuilt from its records. This writes the footer.
+pub(crate) fn has_only_broken_footer(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
+        reference.sealed && matches!(read_footer(&segment), Ok(None)) && rebuild_footer(&segment, reference).is_ok()
+    })
+}
+
+/// Returns whether a compressed file has lost its header or one of its two directories.
 pub(crate) fn has_broken_directory(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
     let file =
         Segment::open(disk, folder, reference.id, reference.length).ok().and_then(|segment| segment.compressed());

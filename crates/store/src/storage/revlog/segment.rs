@@ -8,7 +8,9 @@
 use super::compressed::CompressedFile;
 use super::condition::Condition;
 use super::contents::Contents;
-use super::header::{COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, MAGIC, encode_header, encode_header_of};
+use super::header::{
+    COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode_header, encode_header_of, is_intact_header,
+};
 use super::record::{Location, Record, decode};
 use super::span::Span;
 use crate::error::DiskError;
@@ -131,9 +133,16 @@ impl Segment {
             _ => DiskError::io(&path, error),
         })?;
 
-        let header = read_exact_at(&*file, 0, HEADER_BYTES as usize);
-        if header.is_ok_and(|header| header == encode_header_of(id, COMPRESSED_VERSION)) {
+        let header = read_exact_at(&*file, 0, HEADER_BYTES as usize).unwrap_or_default();
+        if header == encode_header_of(id, COMPRESSED_VERSION) {
             return Self::open_compressed(id, path, file, length);
+        }
+
+        // A compressed file can do without its header, because each of its directories identifies it as well.
+        if !is_intact_header(&header)
+            && let Ok(segment) = Self::open_compressed(id, path.clone(), file.clone(), length)
+        {
+            return Ok(segment);
         }
 
         let mut file_length = file.len().map_err(|error| DiskError::io(&path, error))?;
@@ -168,7 +177,7 @@ impl Segment {
         let mut header = [0; HEADER_BYTES as usize];
         self.fill_as_it_is(&mut header, 0)?;
         let found = u32_at(&header, 4);
-        if header[..4] != MAGIC || crc32c::crc32c(&header[..12]) != u32_at(&header, 12) {
+        if !is_intact_header(&header) {
             return Err(self.corrupt(0, "a segment header that is broken"));
         }
         if !(FORMAT_VERSION..=COMPRESSED_VERSION).contains(&found) {
