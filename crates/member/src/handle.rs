@@ -419,6 +419,11 @@ impl MemberHandle {
         self.inner.parts.waiting.timeline().stages(id, started)
     }
 
+    /// Returns how long this member's recent commands took to be replicated.
+    pub fn replication_time(&self) -> Duration {
+        self.inner.parts.waiting.timeline().replication_time()
+    }
+
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
     pub async fn read_barrier(&self) -> Result<(), CallError> {
         let parts = &self.inner.parts;

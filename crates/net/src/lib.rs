@@ -6,6 +6,7 @@ pub mod access;
 pub mod beat;
 pub mod client_threads;
 pub mod connection;
+pub mod floods;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]
 mod fuzz_mutate;

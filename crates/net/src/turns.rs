@@ -9,7 +9,10 @@
 //!
 //! Until a round is used up, no caller waits, and only a counter is updated. After that, callers wait in one queue per
 //! connection, and a scheduler task admits them from each queue in turn.
+//!
+//! While a connection floods the member beside a modest one ([`crate::floods`]), rounds are much shorter.
 
+use crate::floods;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -21,6 +24,10 @@ use tokio::sync::oneshot;
 /// The amount of work in one round, which takes less than a millisecond. Smaller rounds cost more than they help: each
 /// round ends with a poll of the sockets, and connections then read and write in smaller batches.
 const ROUND_BYTES: u64 = 1 << 20;
+
+/// The amount of work in one round while a flood has a modest neighbour, whose calls then wait for little more than one
+/// piece of a reply.
+const CROWDED_ROUND_BYTES: u64 = 32 << 10;
 
 /// Size from which work counts as large. Smaller work costs less than the fixed overhead of its call.
 pub const LARGE_BYTES: u64 = 16 << 10;
@@ -88,7 +95,7 @@ impl Lines {
 
 impl Turns {
     fn are_taken(&self) -> bool {
-        self.made.load(Relaxed) >= ROUND_BYTES
+        is_whole_round(self.made.load(Relaxed))
     }
 
     fn next(self: &Arc<Self>, connection: u32) -> impl Future<Output = ()> + Send + use<> {
@@ -133,9 +140,14 @@ impl Turns {
         loop {
             // Let all ready tasks run first, including those that new data on the sockets wakes.
             tokio::task::yield_now().await;
+            if floods::is_crowded() {
+                // A new call passes through several tasks, each of which wakes the next. The first yield ends when the
+                // first of them has run, and this one when all have.
+                tokio::task::yield_now().await;
+            }
 
             let before = self.made.load(Relaxed);
-            while self.made.load(Relaxed) - before < ROUND_BYTES {
+            while !is_whole_round(self.made.load(Relaxed) - before) {
                 if !self.let_one_in() {
                     return;
                 }
@@ -158,6 +170,10 @@ impl Turns {
         self.made.store(0, Relaxed);
         false
     }
+}
+
+fn is_whole_round(bytes: u64) -> bool {
+    bytes >= ROUND_BYTES || (bytes >= CROWDED_ROUND_BYTES && floods::is_crowded())
 }
 
 /// Yields to the tasks that are already woken. Unlike `yield_now`, it does not wait for a poll of the sockets.

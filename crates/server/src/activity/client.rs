@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use parking_lot::Mutex;
+use quorate_net::floods::Meter;
 use quorate_net::load::Opened;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::activity_request::By;
@@ -21,6 +22,9 @@ const USER_BYTES_MAX: usize = 128;
 /// A connection that closes with fewer calls than this, and before its first ranking, is ranked without its port. A program that
 /// connects again for each call would otherwise be thousands of small clients.
 const BRIEF_CALLS: u64 = 1_000;
+/// A connection's load is measured in bytes. These constants convert a call, and a key or event, to that unit.
+const CALL_LOAD_BYTES: u64 = 4 << 10;
+const WORK_LOAD_BYTES: u64 = 1 << 10;
 
 /// Returns a user's name as lists and authors hold it.
 pub(crate) fn short_name(user: &str) -> &str {
@@ -81,6 +85,7 @@ struct State {
     marks: [(Instant, Counts); 2],
     /// See [`BRIEF_CALLS`].
     is_brief: bool,
+    meter: Meter,
 }
 
 impl Client {
@@ -90,7 +95,8 @@ impl Client {
         let socket = socket.map(|socket| SocketAddr::new(socket.ip().to_canonical(), socket.port()));
 
         let (none, now) = (Counts::default(), Instant::now());
-        let state = State { user: None, total: none, unranked: none, marks: [(now, none); 2], is_brief: false };
+        let marks = [(now, none); 2];
+        let state = State { user: None, total: none, unranked: none, marks, is_brief: false, meter: Meter::default() };
         Self {
             id,
             socket,
@@ -155,6 +161,13 @@ impl Client {
 
         add(&mut state.total, counts);
         add(&mut state.unranked, counts);
+        let Counts { calls, bytes_in, bytes_out, work } = *counts;
+        state.meter.add(CALL_LOAD_BYTES * calls + WORK_LOAD_BYTES * work + bytes_in + bytes_out);
+    }
+
+    /// Returns whether this connection has kept the member busy for the last moments.
+    pub(crate) fn is_flooding(&self) -> bool {
+        self.state.lock().meter.is_flooding()
     }
 
     /// Moves the new counts to the rankings. A `tick` also begins a new interval for the rates.

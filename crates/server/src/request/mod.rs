@@ -26,6 +26,7 @@ mod throttle;
 mod v2;
 mod v2_record;
 mod write;
+mod write_window;
 
 pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
@@ -110,6 +111,7 @@ pub(crate) struct Gate {
     audit: Option<Arc<AuditLog>>,
     throttles: throttle::Throttles,
     space: space::Space,
+    write_window: write_window::WriteWindow,
     /// Fair queue for writes whose cost depends on the data, weighted by their work.
     costly_writes: Arc<FairQueue>,
     /// Fair queue for long reads. It admits as many at a time as there are client threads.
@@ -147,6 +149,7 @@ impl Gate {
             activity,
             throttles: throttle::Throttles::default(),
             space: space::Space::default(),
+            write_window: write_window::WriteWindow::new(),
             costly_writes: FairQueue::new(WRITES_WORK_MAX),
             long_reads: FairQueue::new(settings.client_threads as u64),
             settings,

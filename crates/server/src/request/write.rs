@@ -40,10 +40,24 @@ impl Authorized {
     /// This method and [`Self::send`] are not `async fn`. The future of an `async fn` keeps space for its arguments, so
     /// each of the two would add the size of an `Operation` to the future of every put.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        if cost::needs_allowance(&operation) {
-            Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
+        if self.gives_way() {
+            Either::Left(self.propose_within_window(operation).boxed())
+        } else if cost::needs_allowance(&operation) {
+            Either::Left(self.propose_measured(Arc::new(operation)).boxed())
         } else {
             Either::Right(self.send(operation, None))
+        }
+    }
+
+    /// Proposes a write of a flooding connection, once it fits into the window that all such writes share.
+    async fn propose_within_window(&self, operation: Operation) -> Result<Reply, CallError> {
+        let (bytes, replication) = (stored_bytes(&operation), self.member().replication_time());
+        let _permit = self.gate().write_window.enter(self.connection().number(), bytes, replication).await;
+
+        if cost::needs_allowance(&operation) {
+            Box::pin(self.propose_measured(Arc::new(operation))).await
+        } else {
+            self.send(operation, None).await
         }
     }
 
