@@ -16,27 +16,27 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// New commands are refused while more than this many committed commands wait to be applied. The value matches the size
-/// of a member's queue of unproposed commands (`NodeConfig::waiting_max`). That queue can fill during a disk stall, and
-/// then commits all at once. A lower limit would refuse other clients after every such burst.
+/// New commands are refused while more than this many committed commands wait to be applied. The value equals the
+/// capacity of the queue of unproposed commands (`NodeConfig::waiting_max`). That queue can fill during a disk stall,
+/// and its commands then commit all at once. With a lower limit, each such burst would cause refusals.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// Size of the committed but unapplied entries above which new commands are refused, bytes.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a command adds to a batch besides its own encoding: the field's tag and length.
 const COMMAND_OVERHEAD_BYTES: usize = 6;
-/// Maximum size of the forwarded commands that are kept for a retry, bytes. Above it the oldest are forgotten, and
-/// their callers time out if the leader rejects them.
+/// Maximum total size of the commands that a follower keeps after forwarding them, so that it can retry them, bytes.
+/// Above this size it forgets the oldest. If the leader then rejects a forgotten command, its caller times out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum number of waiting membership changes.
 const CHANGES_MAX: usize = 64;
 
-/// Duplicate `Forward` messages are detected by their sequence numbers, which start over when the sender restarts. So
-/// the highest number is remembered for each run (process) of a member, for at most this many runs.
+/// Maximum number of runs (processes) per member for which the highest `Forward` sequence number is remembered. That
+/// number is used to detect duplicate messages. It is kept per run because it starts over when the sender restarts.
 const PROCESSES_MAX: usize = 64;
 
-/// Identifies the process that sent a `Forward`, that is, one run of a member. The fields do not tell which of two
-/// processes is newer: `id` is random, and `incarnation`, which normally grows with each start, goes back if the member
+/// Identifies the process that sent a `Forward`, that is, one run of a member. Two processes can be compared only for
+/// equality, not by age. `id` is random. `incarnation` normally grows with each start, but goes back if the member
 /// starts from an older copy of its data folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
@@ -108,8 +108,8 @@ pub(crate) struct Expired {
 #[derive(Default)]
 pub(crate) struct Proposals {
     waiting: VecDeque<Waiting>,
-    /// Batches that are not known to be committed, oldest first. The leader's limit on uncommitted entries bounds this
-    /// queue.
+    /// Batches that this member appended as the leader and that are not known to be committed, oldest first. The leader
+    /// stops proposing when too many bytes are uncommitted, which bounds this queue.
     written: VecDeque<Written>,
     /// Waiting membership changes. Each needs its own entry, and waits until the previous change is applied.
     changes: VecDeque<Waiting>,
@@ -120,9 +120,9 @@ pub(crate) struct Proposals {
     forwarded_bytes: usize,
     /// Sequence number of the latest `Forward` that this process sent.
     sequence: u64,
-    /// The value of `sequence` when this member last received a snapshot. Commands forwarded until then may have been
-    /// committed in entries that the snapshot replaced and that this member never saw. So `committed_entry` must not
-    /// queue them again after a leader change.
+    /// The value of `sequence` when this member last received a snapshot. A snapshot does not show which commands it
+    /// includes, so any command forwarded up to then may already be committed. `committed_entry` therefore does not
+    /// retry those commands after a leader change.
     unseen_sequence: u64,
     /// The term of the newest committed entry.
     committed_term: u64,
@@ -142,7 +142,8 @@ pub(crate) struct Proposals {
 pub(crate) enum ForwardVerdict {
     /// The commands are queued on this member.
     Taken,
-    /// The message is a duplicate or came too late. Its commands may have been proposed earlier.
+    /// The message is ignored, because it is or may be a duplicate. Its commands may have been proposed already, so the
+    /// sender must not be told to retry them.
     Dropped,
     /// The commands were certainly not proposed, so the sender may retry them.
     Rejected,
@@ -153,8 +154,8 @@ fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
-/// Returns whether the command is one that a leader starts without a client: an automatic promotion or a digest check.
-/// Id 0 means that no caller waits. Such a command leaves the queue when the leader steps down.
+/// Returns whether the command is one that only a leader issues, without a client (id 0): the automatic promotion of a
+/// learner, or a digest check. `stop_leading` drops such commands from the queues.
 fn is_own(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
@@ -240,8 +241,8 @@ impl Proposals {
         &mut processes[position].1
     }
 
-    /// Forgets local commands whose callers have stopped waiting. Waiting commands are dropped. Commands that were
-    /// already forwarded or appended may still be committed, but are not retried.
+    /// Forgets the local commands with these ids, because their callers have given up. Commands that are still queued
+    /// are dropped. Commands that were already forwarded or appended may still be committed, but are not retried.
     pub(crate) fn give_up(&mut self, ids: &BTreeSet<u64>) {
         let is_wanted = |waiting: &Waiting| waiting.origin != Origin::Here || !ids.contains(&waiting.command.id);
         self.waiting.retain(is_wanted);
@@ -367,12 +368,13 @@ impl Proposals {
             }
         }
 
-        // An immediate retry would go to the same member and be rejected again.
+        // If the rejection came from the current leader, an immediate retry would go there and be rejected again. So
+        // pause forwarding until `release_forwards` is called.
         self.forward_held |= from == leader;
     }
 
-    /// Forgets a forwarded command that the leader has refused for good, so that it is not retried. Returns `false` and
-    /// ignores the refusal if this process has no such command outstanding at the member `from`.
+    /// Handles the final refusal of a forwarded command by the leader `from`: forgets the command, so that it is not
+    /// retried. Returns `false` and does nothing if this process is not waiting for that member to handle that command.
     pub(crate) fn forward_refused(&mut self, from: u64, config: &NodeConfig, refused: &ForwardRefused) -> bool {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
@@ -394,8 +396,9 @@ impl Proposals {
         self.forward_held = false;
     }
 
-    /// Cleans up the queues when this member stops leading. Drops the commands that it issued as the leader, and
-    /// returns rejections for the commands that other members forwarded, each with its receiver.
+    /// Cleans up the queues when this member stops leading. Drops the commands that it issued itself as the leader.
+    /// Also removes the commands that other members forwarded, and returns rejection messages for them, each with the
+    /// id of the member to send it to.
     pub(crate) fn stop_leading(&mut self, leader: u64) -> Vec<(u64, ForwardRejected)> {
         let mut foreign = Vec::new();
         for queue in [&mut self.waiting, &mut self.changes] {
@@ -412,8 +415,9 @@ impl Proposals {
 
     /// Removes the commands that have waited too long, and returns the refusals to send.
     pub(crate) fn expire(&mut self, now_ms: u64, config: &NodeConfig, leader: u64) -> Expired {
-        // Old commands that were already forwarded or appended to the log may still be committed. Reporting a failure
-        // could be wrong, so they are only forgotten, and their callers get a result or time out.
+        // Overdue commands that were already forwarded or appended to the log may still be committed, so refusing them
+        // could report a false failure. Only drop the copies that were kept for a retry. Their callers still get a
+        // result if the commands commit, and time out otherwise.
         while let Some(&Sent { sent_ms, id }) = self.forwarded_order.front()
             && sent_ms.saturating_add(config.waiting_ms_max) <= now_ms
         {
@@ -425,7 +429,8 @@ impl Proposals {
             self.written.pop_front();
         }
 
-        // Waiting commands are in no log, so it is safe to refuse them.
+        // Commands that are still queued are not in any member's log and cannot take effect, so it is safe to refuse
+        // them.
         let (mut ids, mut foreign) = (Vec::new(), Vec::new());
         for queue in [&mut self.waiting, &mut self.changes] {
             while queue.front().is_some_and(is_late)
@@ -441,12 +446,12 @@ impl Proposals {
         Expired { ids, rejections: rejections(leader, foreign) }
     }
 
-    /// Records that an entry is committed. All earlier entries must have passed through this function and
-    /// [`Self::committed`].
+    /// Records that an entry is committed. This function must be called for every committed entry in order, followed by
+    /// [`Self::committed`] if the entry is a batch.
     ///
-    /// Once an entry of a new term is committed, no further entry of an earlier term can be. So a command that was
-    /// forwarded or appended in an earlier term and is still uncommitted is lost, and it returns to the front of the
-    /// queue for a retry.
+    /// Once an entry of a new term is committed, no further entry of an earlier term can be. So any command that was
+    /// forwarded or appended in an earlier term and is still uncommitted will never commit. Such commands return to the
+    /// front of the queue for a retry.
     ///
     /// Membership changes are not retried. The earlier leader may have refused the change, and that refusal may still
     /// be on its way. The caller could then be told of a failure while the retry succeeds.
@@ -460,8 +465,9 @@ impl Proposals {
         }
         self.committed_term = term;
 
-        // Batches of earlier terms that are still in `written` were overwritten by another leader, so queue their
-        // commands again. `written` is sorted by term, so they are at its front. Batches of the new term stay.
+        // This is the first committed entry of a new term. Any batch of an earlier term that is still in `written` was
+        // therefore overwritten by another leader, so queue its commands again. `written` is sorted by term, so those
+        // batches are at its front.
         let older = self.written.partition_point(|written| written.term < term);
         for written in self.written.drain(..older).rev() {
             for waiting in written.commands.into_iter().rev() {
@@ -485,7 +491,7 @@ impl Proposals {
     }
 
     /// Records that a snapshot replaces the entries up to `index`. This member never sees those entries, so it cannot
-    /// know which of its commands they contain.
+    /// know which of its commands they contain. It therefore stops retrying the commands that they might contain.
     pub(crate) fn skipped_entries(&mut self, index: u64) {
         self.unseen_sequence = self.sequence;
         self.written.retain(|written| written.index > index);
@@ -522,9 +528,9 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether [`Self::applied`] should be called without delay when the store applies entries. That is the
-    /// case when the backlog is more than half full, since a stale count could soon refuse commands, and when a
-    /// membership change waits, since it can be proposed only after the previous one is applied.
+    /// Returns whether the queues need to learn at once, through [`Self::applied`], that the store has applied entries.
+    /// There are two such cases. If the backlog is more than half full, an outdated backlog size could soon cause
+    /// needless refusals. If a membership change is queued, it waits for the previous change to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
             || self.backlog_bytes > BACKLOG_BYTES_MAX / 2

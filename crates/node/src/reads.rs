@@ -5,8 +5,8 @@
 //! waiting when it began; later tickets wait for the next round. This module tracks only the tickets, and Raft runs the
 //! rounds.
 //!
-//! Every ticket is answered exactly once. It succeeds only when the store has applied everything that was committed at
-//! some moment after the ticket arrived.
+//! Every ticket is answered exactly once. It succeeds only when the store has applied at least everything that was
+//! committed before the ticket arrived.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -113,13 +113,13 @@ impl Reads {
             return;
         }
 
-        // After a leader change, the index may be lower than an earlier one. Waiting for the higher index is also
-        // correct, and keeps the queue sorted.
+        // After a leader change, `index` may be lower than the read index of reads that are already in `confirmed`. Use
+        // the higher of the two, which keeps the queue sorted. Waiting for a higher index is always safe for a read.
         let index = self.confirmed.back().map_or(index, |newest| index.max(newest.index));
         self.confirmed.push_back(Confirmed { index, tickets });
     }
 
-    /// Returns whether confirmed tickets wait for the store to apply more entries.
+    /// Returns whether any read has its read index and waits only for the store to apply the log up to that index.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.confirmed.is_empty()
     }

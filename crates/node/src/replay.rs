@@ -13,8 +13,8 @@ const NORMAL: u32 = 0;
 /// Node id of the temporary Raft instance with which `committed` replays a membership change. Any id that no member has
 /// will do.
 const READER: u64 = u64::MAX;
-/// Election timeout of the temporary Raft instance in `committed`. That instance never ticks, so the value only has to
-/// pass Raft's check that it is above 1.
+/// Election timeout of the temporary Raft instance that the function `committed` creates. That instance never ticks, so
+/// any value that Raft accepts (above 1) will do.
 const ELECTION_TICKS: usize = 10;
 
 /// Applies the next entry to a store.
@@ -29,9 +29,9 @@ pub fn apply(store: &mut Store, entry: LogEntry) -> Result<(), DiskError> {
     crate::apply::apply_to(store, committed, &|_| false).map(drop)
 }
 
-/// Converts a log entry into the form in which a node passes it to the store. For a membership change, that form says
-/// whether the change was accepted. To find out, the entry goes through a temporary Raft instance that starts with the
-/// store's members, and so decides as the cluster did.
+/// Converts a log entry into the `CommittedEntry` that the store applies. For a membership change, the result must say
+/// whether the cluster accepted the change, which the log does not record. So the entry is replayed through a temporary
+/// Raft instance. That instance starts with the store's members, and therefore decides as the cluster did.
 fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     let (index, term) = (entry.index, entry.term);
     if entry.entry_type == NORMAL {

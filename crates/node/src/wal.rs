@@ -41,19 +41,21 @@ const ZERO_CHUNK_BYTES: usize = 64 << 10;
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// Lowest incarnation number. An incarnation number identifies one start of a member, and must grow with each start;
-/// see [`Wal::next_incarnation`]. Releases with log format version 1 used the wall clock in nanoseconds for it. Peers
-/// may remember such a number, so this value is above all of them.
+/// see [`Wal::next_incarnation`]. Releases with log format version 1 used the wall-clock time in nanoseconds as their
+/// incarnation number. Peers may still remember such a number, so this value is higher than any such time.
 const INCARNATION_BASE: u64 = 1 << 63;
 
 /// Settings of the write-ahead log.
 #[derive(Clone, Copy, Debug)]
 pub struct WalConfig {
-    /// Length of a segment, in bytes. A frame that does not fit gets a longer segment of its own.
+    /// Length of a segment file, in bytes. A frame that is too large even for an empty segment gets a longer segment of
+    /// its own.
     pub segment_bytes: u64,
     /// Whether to fsync every frame. Without fsync, a power cut may lose acknowledged writes, which is acceptable only
     /// for tests and disposable clusters.
     pub sync: bool,
-    /// Whether to keep a spare file ready for the next segment. Turning this off frees the space on a nearly full disk.
+    /// Whether to keep a preallocated spare file ready to become the next segment. Turning this off saves the space of
+    /// the spare files, which helps on a nearly full disk.
     pub keeps_spares: bool,
     /// Seed for the random generator that draws each segment's mark, the number with which all its frames start. The
     /// seed must be random and secret outside of tests: a client that knew a mark could write values that recovery
@@ -77,7 +79,8 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// The entries after `start`, without gaps.
     pub entries: Vec<LogEntry>,
-    /// The index and term just before the first entry. Its `conf_state` is set only if the log starts at a snapshot.
+    /// The position just before the first of `entries`. `start.conf_state` (the membership) is set only if the log
+    /// starts at a snapshot.
     pub start: SnapshotPoint,
     /// Whether the log was closed by [`Wal::mark_clean`], with nothing written since.
     pub clean: bool,
@@ -113,8 +116,8 @@ impl Recovered {
         Ok(())
     }
 
-    /// Returns the entries after the recorded commit index. This member cannot tell whether they are committed: the
-    /// cluster may have committed them, and answered their clients, without this member recording it.
+    /// Returns the entries after the recorded commit index. This member cannot tell whether they are committed. The
+    /// cluster may have committed them and answered the clients before this member recorded a newer commit index.
     pub fn undecided(&self) -> &[LogEntry] {
         let decided = self.hard_state.commit.saturating_sub(self.start.index);
         self.entries.get(usize::try_from(decided).unwrap_or(usize::MAX)..).unwrap_or_default()
@@ -217,16 +220,18 @@ impl Wal {
         recovery::identity_of(disk, folder)
     }
 
-    /// Reads a folder's log without opening it for appends. Returns `None` if there is no log. Recovery rewrites the
-    /// last frame and cuts off a torn tail, so pass a read-only `disk` to leave the files untouched.
+    /// Reads a folder's log without opening it for appends. Returns `None` if there is no log.
+    ///
+    /// Reading runs crash recovery, which rewrites the last frame and cuts off an incomplete write after it. To leave
+    /// the files untouched, pass a `disk` that silently discards writes.
     pub fn read(disk: &dyn Disk, folder: &str) -> Result<Option<(Identity, Recovered)>, DiskError> {
         let Some(identity) = Self::identity_of(disk, folder)? else { return Ok(None) };
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// Reads as much of a damaged log as possible. Also returns the damage if it affects data that a store at
-    /// `applied_index` still needs. The result may lack entries and votes that this member has acknowledged, so a
-    /// member may continue from it only if the rest of its cluster is gone.
+    /// Reads as much of a damaged log as possible. The returned error describes the damage, and is `None` if a store
+    /// that has applied `applied_index` needs none of the damaged data. The result may lack entries and votes that this
+    /// member has acknowledged, so a member may continue from it only if the rest of its cluster is gone.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -239,8 +244,8 @@ impl Wal {
         }
     }
 
-    /// Opens the log like [`Self::open`], but removes damaged segments that a store at `applied_index` does not need.
-    /// Also returns the damage that was removed.
+    /// Opens the log like [`Self::open`], but tolerates damage in old segments that the store no longer needs, given
+    /// its `applied_index`. Such segments are deleted, and the third value of the result describes their damage.
     pub fn open_for_store(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -257,8 +262,9 @@ impl Wal {
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
 
-    /// Removes the damaged segments and all older ones, if a store at `applied_index` needs none of them. Returns the
-    /// damage, or fails with it if data would be lost.
+    /// Deletes the damaged segments and all older ones, provided that a store that has applied `applied_index` needs
+    /// none of them. On success, returns the error that describes the damage, if there was any. If the store still
+    /// needs one of those segments, deletes nothing and fails with that error.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -277,7 +283,8 @@ impl Wal {
         Ok(Some(damage))
     }
 
-    /// Opens a folder's log, or creates a log if the folder has none. Durably cuts off a torn tail.
+    /// Opens a folder's log, or creates a log if the folder has none. If a crash left an incomplete write at the end of
+    /// the log, removes that write from the disk.
     ///
     /// Fails if the log is damaged, has an unknown format version, or belongs to another member or cluster.
     pub fn open(
@@ -349,9 +356,9 @@ impl Wal {
         self.write(&records)
     }
 
-    /// Returns the incarnation number for this start of the member, which exceeds that of every earlier start from this
-    /// log. The number is based on the count of frames ever written, not on the wall clock. This function writes one
-    /// frame, so that the next start gets a higher number.
+    /// Returns the incarnation number, which identifies this start of the member. It is higher than the number of every
+    /// earlier start from this log, because it is based on the count of frames ever written. This function writes one
+    /// frame itself, so that the next start gets a higher number.
     pub fn next_incarnation(&mut self) -> Result<u64, DiskError> {
         let number = INCARNATION_BASE + self.next_frame;
         self.write(&[Record::HardState(self.hard_state)])?;
@@ -380,8 +387,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Sets which segments [`Self::truncate`] keeps for a backup's [`LogReader`]: those with entries at or after
-    /// `from`, up to `bytes_max` in total. With a `from` of `u64::MAX`, no segment is kept.
+    /// Tells [`Self::truncate`] which old segments to keep on disk, because a continuous backup still has to read them
+    /// with a [`LogReader`]. A segment is kept if it has entries at or after the index `from`. When the kept segments
+    /// exceed `bytes_max` in total, the oldest are deleted. With a `from` of `u64::MAX`, no segment is kept.
     pub fn hold(&mut self, from: u64, bytes_max: u64) -> Result<(), DiskError> {
         self.check_usable()?;
         let result = self.held.want(&*self.disk, &self.folder, from, bytes_max);
@@ -467,7 +475,8 @@ impl Wal {
         if self.config.sync { self.active.file.sync() } else { Ok(()) }
     }
 
-    /// Asserts that each entry follows the log or replaces its tail. Recovery would refuse a log with a gap.
+    /// Asserts that no entry leaves a gap in the log: each entry either comes right after the last one, or overwrites
+    /// an earlier index. Recovery would refuse a log with a gap.
     fn check_order(&self, records: &[Record<&LogEntry>]) {
         let mut last_index = self.last.index;
         for record in records {
@@ -519,8 +528,8 @@ impl Wal {
 
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
-            // End the old segment with an empty frame which says that another segment follows. Recovery uses it only to
-            // notice that the newest segment is missing. Losing it in a crash loses no data, so it is not synced.
+            // End the old segment with an empty frame that means "another segment follows". If the new segment's file
+            // is ever lost, this frame lets recovery notice the loss. The frame holds no data, so it is not synced.
             format::encode_frame(&mut self.buffer, Frame { mark, offset: full.offset, number: SUCCEEDED }, [].iter());
             if full.offset + self.buffer.len() as u64 <= full.file_bytes {
                 full.file.write_at(&self.buffer, full.offset)?;
@@ -530,8 +539,8 @@ impl Wal {
         Ok(mark)
     }
 
-    /// Removes the oldest segment from the log. Syncs the folder before the next segment is removed, so that a crash
-    /// leaves no gap between segments.
+    /// Removes the oldest segment from the log, and syncs the folder. Without the sync, a crash could undo this removal
+    /// but keep a later one, which would leave a gap between segments.
     fn retire(&mut self, oldest: Sealed) -> io::Result<()> {
         let path = segment_path(&self.folder, oldest.sequence);
         if self.held.wants(&oldest) {
@@ -580,8 +589,8 @@ impl Wal {
 enum Filling {
     /// The file is filled with zeros. Later writes then change no metadata, which makes syncs twice as fast.
     Zeros,
-    /// Only the file's length is set. This is used when an append waits for the segment, since writing zeros would
-    /// delay that append.
+    /// Only the file's length is set. This is used when an append needs a new segment and no spare file is ready, since
+    /// writing zeros would delay that append.
     Length,
 }
 
@@ -598,9 +607,9 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
     file.sync()
 }
 
-/// Creates a segment from a spare or a new file. The header is durable before the file gets the segment's name, and the
-/// name is durable before any frame is written. So a crash cannot leave a segment with an invalid header, and recovery
-/// treats such a header as damage.
+/// Creates a segment from a spare or a new file. The header is synced before the file is renamed to the segment's name,
+/// and the rename is synced before any frame is written. So a crash cannot leave a segment with an invalid header. If
+/// recovery finds one, it can be sure that the file is damaged.
 fn make_segment(
     disk: &dyn Disk,
     folder: &str,

@@ -12,12 +12,12 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 
-/// Maximum number of a leader's batches that are not yet durable on its own disk. At this limit, commands gather for
-/// the next batch.
+/// Maximum number of batches that a leader has proposed but not yet synced to its own disk. At this limit the leader
+/// proposes nothing, and new commands gather for the next batch.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
-/// How long a leader waits for its newest batch to commit before it proposes the next one anyway, ms. Within a data
-/// center the commit comes sooner. The commands that arrive until then form one batch, and share its fsync and
-/// messages. On slower networks this limit ends the wait, so several batches are in flight at once.
+/// Maximum time that a leader waits for its newest batch to commit before it proposes the next batch, ms. Commands that
+/// arrive during the wait form one batch, and share one fsync and one set of messages. Within a data center, the commit
+/// usually ends the wait. On slower networks this limit ends it, so several batches are in flight at once.
 const OVERLAP_AFTER_MS: u64 = 2;
 
 impl Node {
@@ -68,8 +68,8 @@ impl Node {
         }
     }
 
-    /// Chooses the commands for the next entry and stamps the v2 changes among them with the leader's clock. Returns
-    /// the number of commands, and the ids of the leases that they grant or revoke.
+    /// Chooses the commands for the next log entry, and stamps the v2 API writes among them with the leader's time.
+    /// Returns the number of commands, and the ids of the leases that these commands grant or revoke.
     fn prepare_batch(&mut self, now_ms: u64) -> (usize, Vec<i64>) {
         let mut count = 0;
         let mut changed_leases = Vec::new();
@@ -93,8 +93,8 @@ impl Node {
         (count, changed_leases)
     }
 
-    /// Appends an entry with the leader's own commands at once, ahead of the waiting commands. Returns `false` if this
-    /// member does not lead or is transferring leadership.
+    /// Appends an entry with commands that the leader issues itself, such as lease expiries. The entry bypasses the
+    /// queue of waiting commands. Returns `false` if this member does not lead or is transferring leadership.
     pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
         let command = |operation| Command { id: 0, operation: Some(operation), ..Command::default() };
         let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };

@@ -2,11 +2,11 @@
 //!
 //! A refused connection proves that the leader's process is gone. Its followers then campaign in the order of their
 //! ids, which avoids split votes. Members that have just started use the same order. If the leader is only silent, the
-//! followers wait for their election timeouts. A follower that gets a pre-vote request shortly before its own timeout
-//! ends keeps the request, and answers it at the timeout.
+//! followers wait for their election timeouts. A pre-vote request may reach a follower just before its timeout. The
+//! follower then saves the request and answers it at the timeout.
 //!
 //! A follower forgets its leader only if the leader's address refuses connections, or if the leader was silent for an
-//! election timeout. The next message from the leader restores it.
+//! election timeout. If that leader sends another message, the follower follows it again.
 
 use super::Node;
 use quorate_proto::quoratepb::RaftMessage;
@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 /// to be gone within this time, the follower answers the request.
 const PRE_VOTE_KEPT_TICKS: u64 = 2;
 
-/// Ticks that a starting member waits for an existing leader to connect and send a heartbeat.
+/// Ticks that a starting member waits before its first campaign. If the cluster already has a leader, that leader can
+/// connect and send a heartbeat in this time, which cancels the campaign.
 const EARLY_ELECTION_TICKS: u64 = 2;
 
 /// The state of the fast failover.
@@ -24,8 +25,8 @@ const EARLY_ELECTION_TICKS: u64 = 2;
 pub(super) struct Failover {
     /// Members whose address refuses connections.
     pub(super) gone: BTreeSet<u64>,
-    /// Ticks until this member asks for pre-votes, if it has no leader. It repeats the request until an election
-    /// begins.
+    /// Ticks until this member, which has no leader, asks the voters for pre-votes. The countdown restarts after each
+    /// attempt. It is `None` once a leader is known or an election is under way.
     pub(super) campaign_in_ticks: Option<u64>,
     /// The newest pre-vote request that arrived while this member had a leader.
     pub(super) pre_vote: Option<PreVoteRequest>,
@@ -74,8 +75,9 @@ impl Node {
     /// Advances Raft by one tick.
     ///
     /// When a leader falls silent, its followers time out at slightly different moments. So another follower's pre-vote
-    /// request may arrive just before this member's election timeout ends, while Raft still ignores such requests. This
-    /// member then answers the saved request when its timeout ends, instead of campaigning against the sender.
+    /// request may arrive just before this member times out. Raft ignores the request, because it still has a leader,
+    /// but the node saves a copy in `failover.pre_vote`. At its own timeout, this member answers the saved request
+    /// instead of campaigning against the sender.
     pub(super) fn tick_consensus(&mut self) {
         // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
         if self.consensus.has_voted() && !self.writes.is_empty() {
@@ -107,9 +109,11 @@ impl Node {
     }
 
     /// Counts down to the next campaign, once per tick. A campaign begins with a pre-vote, which does not change the
-    /// term and so can be repeated quickly. The countdown stops once an election is under way, and Raft's slower
-    /// timeouts take over: the candidate and then the voters must fsync their votes, and a new campaign would interrupt
-    /// them.
+    /// term and so can be repeated quickly.
+    ///
+    /// The countdown stops once an election is under way. The candidate and the voters then need time to fsync their
+    /// votes, and a new campaign would interrupt them. If that election fails, Raft's longer timeout starts the next
+    /// one.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
             Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,
@@ -136,9 +140,9 @@ impl Node {
     /// the order of their ids, so the delay is one tick per voter plus this member's rank. The campaign is cancelled if
     /// a leader appears first.
     ///
-    /// A leader also calls this when a message with a higher term makes it step down. The sender may lack entries that
-    /// the former leader has, and then cannot get its vote. So the former leader campaigns soon, instead of leaving the
-    /// cluster without a leader for an election timeout.
+    /// A leader also calls this when a message with a higher term makes it step down. The sender of that message may
+    /// lack recent entries, and so be unable to win an election. Without an early campaign by the former leader, the
+    /// cluster would then have no leader for an election timeout.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());

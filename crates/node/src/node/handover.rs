@@ -11,11 +11,11 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Maximum number of times that a leadership transfer is restarted after a timeout while the successor still lacks log
+/// Maximum number of times that a timed-out leadership transfer is restarted for a successor that still lacks log
 /// entries.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
-/// Maximum number of times that one leadership transfer is restarted, even if the successor has caught up. Each restart
-/// gives the successor another election timeout.
+/// Maximum number of times that a timed-out leadership transfer is restarted for a successor that has the whole log.
+/// Each restart gives the successor another election timeout to take over.
 const EXTENSIONS_MAX: u32 = 3;
 
 /// The state of stall detection and of the current leadership transfer.
@@ -37,7 +37,8 @@ pub(super) struct Handover {
 
 #[derive(Clone, Copy)]
 struct Follower {
-    /// The follower's report, or `None` if it runs release 0.2.0 or older, which sends no reports.
+    /// The follower's applied index and health, as attached to its heartbeat reply. It is `None` if the follower runs
+    /// release 0.2.0 or older, which attaches no report.
     report: Option<MemberReport>,
     tick: u64,
 }
@@ -47,8 +48,8 @@ struct Follower {
 struct Probe {
     index: u64,
     tick: u64,
-    /// Whether a leadership transfer to a follower that applied this entry was already started. Another attempt needs a
-    /// new probe.
+    /// Whether the leader has already tried to hand over to a follower that applied this entry. Each probe allows only
+    /// one attempt.
     is_used: bool,
 }
 
@@ -110,7 +111,8 @@ impl Node {
         !self.handover.report_of(id).is_some_and(|report| report.stalled)
     }
 
-    /// Returns the voter that could serve soonest, among the voters that are not stalled and that `is_fit` accepts.
+    /// Chooses the next leader among the other voters that are not stalled and that `is_fit` accepts. Prefers a voter
+    /// that has replied recently, then the highest applied index, then the longest log.
     fn best_successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let candidates = self.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
@@ -127,18 +129,18 @@ impl Node {
         }
     }
 
-    /// Restarts a transfer that Raft has aborted, if the successor is still likely to take over.
+    /// Restarts a leadership transfer that Raft has aborted, if the successor `to` is still likely to take over.
     ///
-    /// Raft aborts a transfer after one election timeout, but a slow successor may need that long just to catch up.
-    /// Once it has caught up, it has probably begun its election and is syncing its own vote. If the transfer stayed
-    /// aborted, the leader would append entries again. The successor would then depose the leader with its higher term,
-    /// but lack those entries and lose the election. Restarting the transfer prevents this, because a leader appends
-    /// nothing during a transfer.
+    /// Raft aborts a transfer after one election timeout. A slow successor may need that long just to catch up, and so
+    /// may begin its election just as the transfer is aborted. Without a restart, the leader would append new entries.
+    /// The successor would then depose the leader with its higher term, but lose the election because it lacks those
+    /// entries. A restart prevents this, because a leader appends nothing during a transfer.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // A successor that has caught up may be a candidate, which sends nothing until its vote is durable. That can
-        // take two fsyncs, one in progress and one for the vote, so tolerate two election timeouts of silence.
+        // A successor that has caught up may already be a candidate, and a candidate sends nothing until its own vote
+        // is on disk. It may have to wait for an earlier fsync and then for the fsync of the vote, so tolerate two
+        // election timeouts of silence.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
 
@@ -160,9 +162,9 @@ impl Node {
             return;
         }
 
-        // The probe is an empty entry that shows which followers can still apply entries. Replace an old probe, because
-        // a follower that applied it may have stalled since. But keep it while it is uncommitted: no follower could
-        // apply a later probe before this one.
+        // Append a probe: an empty entry that shows which followers can still apply entries. Replace the probe when it
+        // gets old, because a follower that applied it may have stalled since. Do not replace a probe that is still
+        // uncommitted: entries commit in order, so a new probe would only wait behind it.
         let age_max = 4 * self.config.election_ticks as u64;
         let commit = self.consensus.commit();
         self.handover.probe.take_if(|probe| self.ticks >= probe.tick + age_max && commit >= probe.index);
@@ -170,8 +172,8 @@ impl Node {
             self.handover.probe = Some(Probe { index: self.consensus.last_index(), tick: self.ticks, is_used: false });
         }
 
-        // Hand over to a follower that has applied the probe. Old releases report no applied index, so for them it is
-        // enough to have the probe in the log.
+        // Hand over to a follower that has applied the probe entry. Followers on old releases do not report their
+        // applied index, so they qualify as soon as their log contains the probe.
         let Some(probe) = self.handover.probe.filter(|probe| !probe.is_used) else { return };
         let has_applied = |id: u64| match self.handover.followers.get(&id) {
             Some(Follower { report: Some(report), .. }) => report.applied >= probe.index,

@@ -21,11 +21,13 @@ use std::collections::BTreeMap;
 /// The `message_type` of a snapshot that is sent to replace another member's broken store. It is not one of Raft's
 /// types, and these messages are never passed to Raft.
 const REPAIR: u32 = 1_000;
-/// How long a member waits for a replacement store before it asks the next member, in election timeouts. A small store
-/// arrives within this time. If a large store is still arriving, the member that asked refuses the second transfer.
+/// How long a member with a broken store waits for a replacement before it asks another member, in election timeouts. A
+/// small store arrives within this time. A large one may not, and then a second member starts to send its store too.
+/// The receiver refuses that second transfer while the first one is running.
 const ASK_ELECTIONS: u64 = 10;
 
-/// The state of the digest rounds, of the alarm, and of the store's repair.
+/// The state for detecting and replacing a broken store: the periodic comparison of the members' data (digest rounds),
+/// this member's CORRUPT alarm, and the requests for a replacement store.
 #[derive(Default)]
 pub(super) struct Integrity {
     is_broken: bool,
@@ -33,9 +35,9 @@ pub(super) struct Integrity {
     is_alarmed: bool,
     /// The replacement store that is being installed.
     installing: Option<SnapshotPoint>,
-    /// The tick from which this member may propose to raise or clear its alarm again.
+    /// The earliest tick at which this member may again propose to raise or clear its CORRUPT alarm.
     alarm_tick: u64,
-    /// The tick from which this member may send the next repair request.
+    /// The earliest tick at which this member may again ask another member for a replacement store.
     ask_tick: u64,
     /// Number of repair requests sent so far. It selects the next member to ask.
     asked: usize,
@@ -45,8 +47,9 @@ pub(super) struct Integrity {
     /// The members that want a copy of this member's store to replace their broken one. The value is the requester's
     /// applied index, which the copy must have reached.
     askers: BTreeMap<u64, u64>,
-    /// Index of the newest committed entry that may change the store's data. A leader uses it to skip digest rounds
-    /// (comparisons of the members' data) while nothing changes. So the entries of those rounds do not count.
+    /// Index of the newest committed entry that may change the store's data. While this index stands still, a leader
+    /// skips its periodic comparison of the members' data (digest round). The entries that a comparison itself adds to
+    /// the log do not advance the index.
     changed_at: u64,
     rounds: Rounds,
 }
@@ -58,8 +61,9 @@ struct Rounds {
     next_ms: u64,
     /// The commit index when the newest round started. That round compares all changes up to this index.
     opened_at: Option<u64>,
-    /// The members that lagged when the newest round started. Such a member may catch up by snapshot, and then never
-    /// applies the round's entry and reports no digest. So another round starts when one of them has caught up.
+    /// The members that lacked committed entries when the newest round started. Such a member may catch up by
+    /// installing a snapshot. It then skips the round's `DigestCheck` entry and reports no digest, so the leader starts
+    /// another round once that member has caught up.
     lagging: Vec<u64>,
 }
 
@@ -86,7 +90,8 @@ impl Node {
         }
     }
 
-    /// Records that the committed entry at `index` may change the state.
+    /// Records that the committed entry at `index` may change the store's data, so that `open_round` compares the
+    /// members' data again.
     pub(super) fn state_changes(&mut self, index: u64) {
         self.integrity.changed_at = index;
     }
@@ -124,8 +129,9 @@ impl Node {
         }
         rounds.next_ms = now_ms.saturating_add(interval_ms);
 
-        // Compare the members' digests only if the data may have changed since the previous round, or if a member that
-        // lagged then has caught up. That member may have skipped the previous round by installing a snapshot.
+        // Compare the members' digests only if the data may have changed since the previous round. Also compare them if
+        // a member lagged during that round and has now caught up: it may have installed a snapshot, and so never
+        // reported a digest.
         let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
@@ -162,10 +168,10 @@ impl Node {
     }
 
     /// Returns whether this member leads and no other member could supply a replacement store. That is so if there are
-    /// no other members, or if all of them are active and wait for a snapshot from this member.
+    /// no other members, or if all of them have replied recently and need a snapshot from this member themselves.
     ///
-    /// An empty list of other members is trusted only once an entry of this leader's term is committed. Until then, the
-    /// log may hold an entry that adds a member and that is not yet known to be committed.
+    /// A new leader concludes that there are no other members only after it has committed an entry in its term. Until
+    /// then, its log may hold an uncommitted entry that adds a member.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()
@@ -173,8 +179,8 @@ impl Node {
             && others.all(|other| self.consensus.needs_snapshot(other.id))
     }
 
-    /// Requests a replacement store: from the leader first, and from the next member on each further call. If this
-    /// member leads, it also transfers leadership, because it cannot serve clients from a broken store.
+    /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the
+    /// leader. If this member leads, it also transfers leadership, because it cannot serve clients from a broken store.
     fn ask_for_repair(&mut self) {
         let others = self.others_leader_first();
         if others.is_empty() {
@@ -199,8 +205,8 @@ impl Node {
         !self.integrity.is_broken && self.integrity.askers.values().any(|&index| index <= self.applied)
     }
 
-    /// Sends the snapshot at `point` to each member that requested a repair, if the snapshot is recent enough for that
-    /// member.
+    /// Sends the snapshot at `point` to the members that asked for a replacement store. A member that has applied more
+    /// entries than the snapshot contains keeps waiting for a newer one.
     pub(super) fn send_repairs(&mut self, point: &SnapshotPoint) {
         let (ready, waiting) = std::mem::take(&mut self.integrity.askers)
             .into_iter()
@@ -220,8 +226,8 @@ impl Node {
         }
     }
 
-    /// Installs a store that arrived for a repair, if it is still needed and has applied at least as much as the broken
-    /// store.
+    /// Installs the snapshot that another member sent to replace this member's broken store. Ignores the snapshot if it
+    /// is no longer needed, or if it contains fewer entries than the broken store has applied.
     pub(super) fn repair_arrived(&mut self, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
         let is_wanted = self.integrity.is_broken && self.integrity.installing.is_none() && self.installing.is_none();
@@ -237,8 +243,8 @@ impl Node {
         self.integrity.installing.is_some()
     }
 
-    /// Records that the snapshot at `index` has replaced the store. Returns whether that snapshot was sent for a
-    /// repair.
+    /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the
+    /// snapshot to replace its broken store, and `false` for an ordinary Raft snapshot.
     pub(super) fn store_replaced(&mut self, index: u64) -> bool {
         self.integrity.is_broken = false;
         self.integrity.is_given_up = false;

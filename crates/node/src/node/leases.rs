@@ -2,7 +2,8 @@
 //! quorum rule.
 //!
 //! A follower answers a leader's lease messages only once that leader's term is durable on its disk. Otherwise it could
-//! forget the term in a crash, and then acknowledge renewals of a deposed leader that the new leader never learns of.
+//! forget the term in a crash, and then acknowledge renewals from the previous, deposed leader. The new leader would
+//! never learn of those renewals.
 
 use super::Node;
 use crate::api::{Effect, Refusal};
@@ -22,9 +23,10 @@ pub(super) struct Leases {
     pub(super) copy: LeaseCopy,
     pub(super) callers: LeaseCallers,
     pub(super) leader: Option<LeaseLeader>,
-    /// The last time at which this member knew of a leader that renews leases.
+    /// The last time at which this member knew that the cluster had a leader able to renew leases.
     pub(super) led_ms: u64,
-    /// Whether a tick has passed since the leader last sent updates.
+    /// Whether a tick has passed since this member, as the leader, last had the chance to send lease deadlines to its
+    /// followers.
     is_tick: bool,
 }
 
@@ -33,8 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // `remaining_s` is the time that a lease had left when it was imported from etcd. It is set only in a folder on
-        // which no member has run yet. So if it is set, this member cannot have lost in-memory renewals in a restart.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. The
+        // exception is its first start after an import from etcd. Only then can a record have `remaining_s`, the time
+        // that the lease had left in etcd.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -54,8 +57,8 @@ impl Node {
     }
 
     /// Returns whether the current leader has begun to renew leases. Heartbeats do not prove this: a new leader sends
-    /// them at once, but renews nothing until it has applied the first entry of its term and collected the deadlines.
-    /// Also returns `true` if there are no leases, or if renewals go through the log.
+    /// them at once, but renews nothing until it has applied the first entry of its term and collected the lease
+    /// deadlines from a quorum. Also returns `true` if there are no leases, or if renewals go through the log.
     pub(super) fn are_leases_served(&self) -> bool {
         let Leases { leader, copy, clocks, .. } = &self.leases;
         let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
@@ -68,13 +71,14 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // The cluster may have had a leader all along while this member was cut off. Then the extension was too
-            // generous, so ask the leader to send all its deadlines, which overwrite the local ones.
+            // The gap may only mean that this member was cut off, while clients kept renewing at the leader. The local
+            // deadlines are then too late. So ask the leader to send all its deadlines, which overwrite the local ones.
             self.leases.copy.request_all();
         }
     }
 
-    /// Resets the leader's lease state after a change of leader or term, and marks all open requests to be sent again.
+    /// Resets the lease state that only a leader keeps, after a change of leader or term. Unanswered lease requests of
+    /// local clients are marked to be sent again.
     pub(super) fn change_lease_role(&mut self) {
         self.leases.clocks.end_order();
         self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.role.term));
@@ -107,7 +111,7 @@ impl Node {
         }
     }
 
-    /// Retries requests that may have been lost and refuses those that have waited too long, once per tick.
+    /// Resends lease requests that may have been lost, and refuses those that have waited too long. Runs once per tick.
     pub(super) fn tick_leases(&mut self, now_ms: u64) {
         let election_ticks = self.config.election_ticks as u64;
         self.leases.is_tick = true;
@@ -128,8 +132,8 @@ impl Node {
         }
     }
 
-    /// Passes open requests to the leader. If this member leads, it serves them and then proposes the expiries that are
-    /// due.
+    /// Passes the lease renewals and TTL queries of local clients to the leader. If this member is the leader, it
+    /// serves all queued requests itself, and then proposes the expiry of overdue leases.
     pub(super) fn move_leases(&mut self, now_ms: u64) {
         if self.role.leader == 0 {
             return;
@@ -156,9 +160,9 @@ impl Node {
         let is_needed = self.renews_in_memory();
         let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
 
-        // Clients cannot renew leases until the leader serves, so `give_back` extends all deadlines by the time without
-        // service. It runs twice: before the recovery, for the time without a leader, and after it, for the time that
-        // the recovery took.
+        // Clients cannot renew leases until a new leader begins to serve. `give_back` makes up for that by extending
+        // all deadlines by the time since `led_ms`. It runs before the leader collects the deadlines from the voters,
+        // to cover the time without a leader, and again afterwards, to cover the collection.
         let mut give_back = |clocks: &mut LeaseClocks| {
             clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
         };
@@ -176,8 +180,8 @@ impl Node {
         }
     }
 
-    /// Serves the leader's queued requests, sends updates to the followers, and delivers the replies that a quorum has
-    /// confirmed.
+    /// Processes the renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
+    /// followers. Each reply is delivered once a quorum has confirmed it.
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
         leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
@@ -198,8 +202,9 @@ impl Node {
         }
     }
 
-    /// Proposes the expiry of the leases that are due. This is safe even if the leader was deposed without knowing it:
-    /// either the entry is never committed, or the next leader applies it before it renews any lease.
+    /// Proposes a `LeaseExpire` command for each overdue lease. This is safe even if this leader was deposed without
+    /// knowing it. Either the entry is never committed, or the next leader applies it before renewing any lease. So no
+    /// lease expires here after the next leader has renewed it.
     fn propose_expiries(&mut self, now_ms: u64) {
         if !self.consensus.can_propose() || self.is_store_broken() {
             return;
@@ -216,9 +221,11 @@ impl Node {
     }
 
     /// Returns whether a quorum of the current voters has every acknowledged renewal. Membership changes wait until
-    /// this holds. A new leader recovers the deadlines from one quorum, which must include a member that has each
-    /// renewal. Quorums are sure to overlap across one membership change, but not across two, so the renewals must
-    /// reach a current quorum before each change.
+    /// this holds.
+    ///
+    /// A new leader collects the deadlines from one quorum. It finds a renewal only if that quorum overlaps the quorum
+    /// that stored the renewal. Quorums are sure to overlap across one membership change, but not across two. So all
+    /// renewals must reach a current quorum before each change.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))

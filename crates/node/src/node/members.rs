@@ -1,8 +1,9 @@
 //! The leader's side of membership changes: when it proposes a change, refuses it, or starts one by itself.
 //!
-//! The leader proposes one change at a time, and checks that a learner has caught up before it is promoted. The current
-//! leader also ends a joint configuration, even if an earlier leader began it. The rules that all members check when a
-//! change is committed are in [`quorate_store::meta::members`].
+//! The leader proposes one change at a time, and checks that a learner has caught up before it is promoted. Replacing a
+//! voter takes two entries. The first begins a joint configuration, in which the old and the new voters decide
+//! together. The second ends it, and may come from a later leader. The rules that all members check when a change is
+//! committed are in [`quorate_store::meta::members`].
 //!
 //! A leader does not propose the entry that removes it from the voters. It hands over first, and its successor proposes
 //! the entry.
@@ -25,10 +26,11 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it transfers leadership, once it is in a joint configuration that replaces it with
-/// a learner. The delay lets that learner find out that it is promoted, since only a voter can campaign.
+/// Ticks that a leader waits before it hands over, when a membership change is replacing it with a promoted learner.
+/// The delay lets the learner find out that it is now a voter, since only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
-/// A learner may be promoted once its log index has reached this many tenths of the leader's, as in etcd.
+/// A learner may be promoted once its last log index is at least this many tenths of the leader's last index. etcd uses
+/// the same threshold.
 const READY_TENTHS: u64 = 9;
 
 /// The leader's state for membership changes.
@@ -39,9 +41,11 @@ pub(super) struct Changes {
     commit_before: Option<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
-    /// The tick at which this leader last tried to transfer leadership, so that its successor can remove it.
+    /// The tick at which this leader last tried to transfer leadership because a membership change removes it. A leader
+    /// leaves its own removal to its successor.
     handed_over: Option<u64>,
-    /// The tick since which this leader has been in a joint configuration that removes it.
+    /// The tick at which this leader noticed that it is being replaced: the cluster is in a joint configuration (old
+    /// and new voters), and the leader is only among the old voters.
     goes_since: Option<u64>,
 }
 
@@ -144,7 +148,8 @@ impl Node {
             Action::Add | Action::Remove | Action::Update => {}
         }
 
-        // Translate the change into Raft's steps. A replacement promotes and removes in one joint change.
+        // Translate the change into Raft's steps. Replacing a voter takes two steps, which Raft carries out together as
+        // a joint change: promote the learner, and remove the voter.
         let change_type = match change.action() {
             Action::Remove => REMOVE,
             _ if is_learner => MAKE_LEARNER,
@@ -198,8 +203,9 @@ impl Node {
             return;
         }
 
-        // A new leader has not heard from any follower yet, so it waits an election timeout before it considers a voter
-        // silent.
+        // A member that lost its data rejoins as a learner, and may replace its former voter id only while that voter
+        // is silent. A new leader has not heard from any follower yet, so it considers no voter silent during its first
+        // election timeout.
         let is_silent = |voter: u64| {
             voter != self.config.id
                 && self.changes.led_ticks > self.config.election_ticks as u64

@@ -44,9 +44,10 @@ impl Node {
 
     /// Sends a read-index request. The leader answers it after a round of heartbeats shows that it still has a quorum.
     ///
-    /// Every request, even a retry, gets a new context (request id). When heartbeat replies confirm a context, Raft
-    /// also confirms all requests queued before it. If a retry reused the context, a late reply to the first attempt
-    /// would confirm the requests queued in between, although that reply was sent before they arrived.
+    /// Every request, even a retry, gets a new context (request id). The reason is that when heartbeat replies confirm
+    /// one context, Raft also confirms all requests queued before it. If a retry reused its context, a late heartbeat
+    /// reply to the first attempt could confirm the retry and the requests before it. That reply may be older than
+    /// those requests, so their reads could be stale.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);

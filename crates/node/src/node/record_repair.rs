@@ -1,10 +1,11 @@
 //! Fetches copies of broken records from other members.
 //!
-//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair` knows
-//! which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
+//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair`
+//! knows which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
-//! Giving up puts the store into quarantine, so the member does not give up while it knows no leader. Its requests may
-//! be failing only because of a partition. The cluster may also need this member as its next leader.
+//! Giving up is costly: the store goes into quarantine, and serves nothing until another member's store replaces it. So
+//! the member keeps trying while it knows no leader. Its requests may then be failing only because of a partition, and
+//! the cluster may need this member as its next leader.
 
 use super::Node;
 use crate::api::Effect;
@@ -47,7 +48,8 @@ impl Node {
         }
 
         if leader == 0 {
-            // Without a leader this member may be partitioned, so failed rounds do not count.
+            // A member that knows no leader may be partitioned, so unanswered requests do not show that the records are
+            // lost. Keep `asked` below the limit at which the member gives up.
             self.record_repair.asked %= others.len();
         }
         if self.record_repair.asked >= ROUNDS_MAX * others.len() {
@@ -69,9 +71,9 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes another member's copies of the broken records to the store. The driver then calls `records_wanted` with
-    /// the records that are still broken, and the next member is asked at once. After the last member of a round,
-    /// however, the next request waits until an election timeout has passed since the previous one.
+    /// Passes another member's copies of the broken records to the store. The store reports back through
+    /// `records_wanted`, which at once asks the next member for any records that are still broken. After each full pass
+    /// over the members, however, the next request waits for an election timeout.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

@@ -1,9 +1,9 @@
 //! The clock by which keys of the v2 API expire.
 //!
-//! Deadlines of v2 keys look like wall-clock times, but they are measured on the leader's steady (monotonic) clock. The
-//! leader writes its reading into every v2 command, and the next leader continues from the last reading in the log.
-//! When this clock drifts away from the wall clock, the leader shifts the clock and all deadlines by the same amount,
-//! which leaves each key's remaining time unchanged. So setting the wall clock never makes a key expire early.
+//! This v2 clock shows a time of day, but advances with the leader's steady (monotonic) clock. The leader writes the v2
+//! time into every v2 command, and the next leader continues from the last such time in the log. When the v2 clock and
+//! the wall clock drift apart, the leader shifts the v2 clock and all deadlines by the same amount. Each key keeps its
+//! remaining time, so setting the wall clock never makes a key expire early.
 
 use super::Node;
 use quorate_proto::quoratepb::command::Operation;
@@ -35,12 +35,12 @@ impl Reading {
 /// The clock readings that a member keeps.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
-    /// The newest v2 time in the applied log, paired with the moment at which this member applied it. The leader read
-    /// its clock before that moment, so a time extrapolated from this reading lags the leader's clock.
+    /// The newest v2 time in the applied log, paired with the moment at which this member applied that entry. The entry
+    /// took some time to get here, so a time extrapolated from this reading is slightly behind the leader's.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
-    /// The v2 clock that this member runs while it leads. It is `None` until the store has applied all entries of
-    /// earlier terms, because it continues from the last reading in them.
+    /// The v2 clock that this member runs while it leads. A new leader continues from the last v2 time in the log, so
+    /// this is `None` until the store has applied all entries of earlier terms.
     own: Option<Reading>,
     /// Index of this leader's newest `V2Expire` entry. The leader proposes the next one only after this one is applied.
     expiry_index: u64,
@@ -51,19 +51,20 @@ impl V2Clock {
         Self { applied, ..Self::default() }
     }
 
-    /// Returns the wall-clock time in seconds since 1970, or 0 if the driver has not reported that time yet.
+    /// Returns the wall-clock time in seconds since 1970, or 0 if `hear_time_of_day` has not supplied a reading yet.
     pub(super) fn unix_s(&self, now_ms: u64) -> i64 {
         self.time_of_day.map_or(0, |reading| reading.at(now_ms) / (1_000 * NS_PER_MS))
     }
 
-    /// Drops the leader's state after a change of leader or term.
+    /// Drops the state that only a leader keeps. Called after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.own = None;
         self.expiry_index = 0;
     }
 
-    /// Sets the timestamp of a v2 write to the leader's v2 clock, and moves its deadline by the same amount, which
-    /// keeps the TTL. Returns `false` if the write must wait because `take_v2_clock` has not started that clock yet.
+    /// Replaces the timestamp of a v2 write with the current time on the leader's v2 clock. The write's deadline moves
+    /// as far as its timestamp, so its TTL stays the same. Returns `false` if the write must wait, because
+    /// `take_v2_clock` has not started the clock yet.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
 
@@ -97,7 +98,8 @@ impl Node {
     }
 
     /// Records a reading of the wall clock. `deadline_ns` is the earliest deadline of any v2 key. A leader proposes a
-    /// `V2Expire` if that deadline has passed, or if it is time to write the v2 clock into the log again.
+    /// `V2Expire` command if that deadline has passed. The command also records the v2 time in the log, so the leader
+    /// proposes one every `READING_INTERVAL_MS` while any key has a deadline.
     pub(super) fn hear_time_of_day(&mut self, now_ms: u64, reading: Reading, deadline_ns: Option<i64>) {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);

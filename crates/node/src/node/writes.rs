@@ -15,8 +15,8 @@ use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 use quorate_store::store::Position;
 
 /// While a follower catches up from a snapshot, the leader's log in memory may grow to this multiple of
-/// `log_bytes_max`. Without the extra room, the leader would drop the entries that it appends during the transfer
-/// before the follower can fetch them, and the follower would need one snapshot after another.
+/// `log_bytes_max`. The follower needs all entries that are appended during the transfer. Without the extra room, the
+/// leader could drop them too early, and the follower would need one snapshot after another.
 const CATCH_UP_FACTOR: usize = 32;
 /// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
@@ -28,7 +28,8 @@ const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 /// A log write that is not durable yet.
 pub(super) struct Write {
     number: u64,
-    /// Number of the newest `Round` (a `Ready` of the `raft` crate) that counts as persisted when this write completes.
+    /// Number of the newest `Round` (one batch of Raft's output, a `Ready` in the `raft` crate) that waits for this
+    /// write. When the write completes, that number is reported to Raft as persisted.
     pub(super) round: u64,
     /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
@@ -67,11 +68,11 @@ pub(super) struct StartLog {
 }
 
 impl Node {
-    /// Returns whether the disk or the store lags so much that more log entries would only fill memory. Refusing
-    /// entries cannot deadlock, because neither needs new entries to work off its backlog.
+    /// Returns whether the disk or the store lags so much that more log entries would only fill memory. The member then
+    /// accepts no new entries. This cannot deadlock, because the disk and the store catch up without new entries.
     ///
-    /// Entries that wait for a quarantined store do not count. [`crate::apply`] limits their memory, and the quorum may
-    /// need this member to keep acknowledging entries.
+    /// Entries that wait for a broken store to be replaced do not count as lag. [`crate::apply`] limits their memory,
+    /// and the quorum may need this member to keep acknowledging entries.
     pub(super) fn is_overloaded(&self) -> bool {
         let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
         self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
@@ -88,8 +89,9 @@ impl Node {
             self.hard_state_unwritten = Some(hard_state);
         }
         if self.durable_term < self.hard_state.term && self.consensus.is_leader() {
-            // A sole voter becomes the leader before its new term is durable. If it crashed now, it could lead the same
-            // term again with different entries. So all messages, such as appends to learners, wait for the write.
+            // A sole voter becomes the leader before its new term is on disk. After a crash at this point, it could
+            // lead the same term again and append different entries. So hold back all its messages, such as appends to
+            // learners, until the term is on disk.
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
@@ -102,9 +104,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // `applies_held` has committed entries that wait for their commit index to reach the disk. They are
-                // older than the snapshot, so the store must get them first. They can stop waiting, because installing
-                // the snapshot makes their effects durable.
+                // `applies_held` has committed entries that wait for their commit index to reach the disk (see
+                // `hand_out`). They are older than the snapshot, so pass them to the store first. The wait only guards
+                // against forgetting them in a crash, and installing the snapshot makes their effects durable anyway.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -184,7 +186,8 @@ impl Node {
         }
     }
 
-    /// Passes the pending writes to the driver, unless the store is installing a snapshot.
+    /// Sends the pending log writes to the disk, as `Effect::Persist`. Does nothing while the store is installing a
+    /// snapshot.
     pub(super) fn release_writes(&mut self) {
         if self.installing.is_some() {
             return;
@@ -220,9 +223,9 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Report the applied index to Raft again. `Consensus::applied` ignores the part that is beyond the durable end
-        // of the log, and that end has just moved. The store can be beyond it, for example after it has installed a
-        // snapshot that the log has not recorded yet.
+        // Report the store's applied index to Raft again. `Consensus::applied` caps that index at the last durable log
+        // entry, and this write may have raised the cap. The store can be ahead of the durable log, for example after
+        // it has installed a snapshot that the log has not recorded yet.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -231,8 +234,8 @@ impl Node {
         self.send(messages);
     }
 
-    /// Drops applied entries from the log in memory. Entries that the receiver of a snapshot needs are kept, up to
-    /// [`CATCH_UP_FACTOR`] times the usual limit.
+    /// Drops the oldest applied entries from the log in memory, until they fit into `log_bytes_max`. Entries that a
+    /// follower needs after its snapshot are kept longer, up to [`CATCH_UP_FACTOR`] times that size.
     pub(super) fn trim(&mut self) {
         let pinned = self.snapshots.pins.values().map(|pin| pin.index);
         let keep_after = pinned.chain(self.snapshots.built.map(|built| built.index)).min();
@@ -262,8 +265,8 @@ impl Node {
         self.snapshots.built.take_if(|built| ticks > built.tick + keep_ticks);
     }
 
-    /// Releases old entries of the log on disk. An entry is released once the store's checkpoint includes it and the
-    /// log in memory has dropped it.
+    /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it
+    /// and the log in memory has dropped it.
     pub(super) fn truncate_log(&mut self) {
         let up_to = self.checkpointed.min(self.consensus.first_index() - 1);
         if up_to > self.truncated {
@@ -273,9 +276,9 @@ impl Node {
     }
 }
 
-/// Returns the log to start with. If the recovered log lacks the store's last applied entry, an empty log that starts
-/// after that entry replaces it. This happens if the member crashed after it installed a snapshot and before it
-/// recorded the snapshot in the log.
+/// Returns the log that the node starts with, which is normally the recovered log. That log lacks the store's last
+/// applied entry if the member crashed between installing a snapshot and recording it in the log. The result is then an
+/// empty log that starts after that entry.
 pub(super) fn log_of_store(log: Recovered, store: &Position) -> StartLog {
     assert!(
         log.start.index <= store.applied_index,
