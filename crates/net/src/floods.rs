@@ -4,7 +4,7 @@
 //! in small steps while it has both kinds of connections, and in large ones otherwise. This module only tells which
 //! case holds. [`crate::turns`] and the server's admission of writes choose the size of their steps.
 //!
-//! Each connection has a [`Meter`], which adds up its load in periods of 100 ms. The load is measured in bytes, and the
+//! Each connection has a [`Meter`], which adds up its load in periods of 20 ms. The load is measured in bytes, and the
 //! caller converts calls and other work to that unit. No timer runs: a period is judged when the connection's next
 //! load arrives.
 
@@ -12,19 +12,19 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD: Duration = Duration::from_millis(20);
 
-/// A connection floods if its load in a period is at least this, and is modest if the load is at most half of this.
-const FLOOD_BYTES: u64 = 512 << 10;
+/// A connection floods if its load per period is at least this, and is modest if the load is at most half of this.
+const FLOOD_BYTES: u64 = 100 << 10;
 
-/// A connection must flood, or be modest, for this many periods in a row. A single large reply is therefore no flood,
-/// and a connection that is only beginning to flood does not count as modest.
+/// A connection must keep up its flood or its modest use for this many periods, not counting periods without load. A
+/// single large reply is therefore no flood.
 const PERIODS_MIN: u32 = 3;
 
 /// A flood has ended after this many periods without load.
-const FLOOD_GAP_PERIODS: u64 = 2;
+const FLOOD_GAP_PERIODS: u64 = 5;
 /// A modest connection no longer counts after this many periods without load.
-const MODEST_GAP_PERIODS: u64 = 20;
+const MODEST_GAP_PERIODS: u64 = 100;
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 static SEEN: Seen = Seen::new();
@@ -95,22 +95,26 @@ impl Meter {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    /// Classifies the period that has ended, and begins the period `next`.
+    /// Classifies the time since the latest period with load began, and begins the period `next`.
     fn end_period(&mut self, next: u64, seen: &Seen) {
-        let idle_periods = next - self.period - 1;
-        let class = match self.bytes {
-            FLOOD_BYTES.. if idle_periods < FLOOD_GAP_PERIODS => Class::Flood,
-            bytes @ 1.. if bytes <= FLOOD_BYTES / 2 && idle_periods < MODEST_GAP_PERIODS => Class::Modest,
+        let periods = next - self.period;
+        let class = match self.bytes / periods {
+            FLOOD_BYTES.. if periods <= FLOOD_GAP_PERIODS => Class::Flood,
+            bytes if bytes <= FLOOD_BYTES / 2 => Class::Modest,
             _ => Class::Between,
         };
-        let streak = if class == self.class { self.streak.saturating_add(1) } else { 1 };
+        let continues = class == self.class && periods <= MODEST_GAP_PERIODS;
+        let streak = if continues { self.streak.saturating_add(1) } else { 1 };
         *self = Self { period: next, bytes: 0, class, streak };
 
-        match class {
-            Class::Flood if streak >= PERIODS_MIN => seen.flood_until.store(next + FLOOD_GAP_PERIODS, Relaxed),
-            Class::Modest if streak >= PERIODS_MIN => seen.modest_until.store(next + MODEST_GAP_PERIODS, Relaxed),
-            _ => {}
-        }
+        // A connection that was silent until now may be about to flood, so at first it counts as modest only briefly.
+        let (until, periods) = match (class, streak >= PERIODS_MIN) {
+            (Class::Flood, true) => (&seen.flood_until, FLOOD_GAP_PERIODS),
+            (Class::Modest, true) => (&seen.modest_until, MODEST_GAP_PERIODS),
+            (Class::Modest, false) => (&seen.modest_until, 1),
+            (Class::Flood, false) | (Class::Between, _) => return,
+        };
+        until.fetch_max(next + periods, Relaxed);
     }
 }
 
@@ -118,7 +122,7 @@ impl Meter {
 mod tests {
     use super::*;
 
-    /// Plays 60 periods. Each connection is a function from a period to its load. Returns the crowded periods.
+    /// Plays 300 periods. Each connection is a function from a period to its load. Returns the crowded periods.
     fn crowded(connections: &[fn(u64) -> u64]) -> Vec<u64> {
         let seen = Seen::new();
         let mut meters: Vec<Meter> = connections.iter().map(|_| Meter::default()).collect();
@@ -128,38 +132,37 @@ mod tests {
             }
             seen.is_crowded(|| period)
         };
-        (1..=60).filter(play).collect()
+        (1..=300).filter(play).collect()
     }
 
-    fn flood_in(periods: std::ops::Range<u64>, period: u64) -> u64 {
-        if periods.contains(&period) { FLOOD_BYTES } else { 0 }
+    fn during(periods: std::ops::Range<u64>, period: u64, bytes: u64) -> u64 {
+        if periods.contains(&period) { bytes } else { 0 }
     }
 
     #[test]
     fn a_flood_crowds_the_member_from_its_fourth_period_until_it_ends() {
-        assert_eq!(crowded(&[|period| flood_in(10..20, period), |_| 1]), Vec::from_iter(13..=21));
+        assert_eq!(crowded(&[|period| during(10..20, period, FLOOD_BYTES), |_| 1]), Vec::from_iter(13..=24));
+    }
+
+    #[test]
+    fn a_neighbour_counts_at_once_and_is_forgotten_when_it_leaves() {
+        assert_eq!(crowded(&[|_| FLOOD_BYTES, |period| during(50..60, period, 1)]), Vec::from_iter(50..=159));
     }
 
     #[test]
     fn a_call_a_second_makes_a_neighbour() {
-        let neighbour = |period| u64::from(period % 10 == 1);
-        assert_eq!(crowded(&[|_| FLOOD_BYTES, neighbour]), Vec::from_iter(31..=60));
+        let expected: Vec<u64> = [50, 51, 100, 101].into_iter().chain(150..=300).collect();
+        assert_eq!(crowded(&[|_| FLOOD_BYTES, |period| u64::from(period % 50 == 0)]), expected);
     }
 
     #[test]
     fn floods_among_themselves_are_left_alone() {
-        let after_a_warm_up = |period| if period < 3 { 1 } else { FLOOD_BYTES };
-        assert_eq!(crowded(&[|_| FLOOD_BYTES, after_a_warm_up, |_| 0]), [0; 0]);
+        let after_a_warm_up = |period| during(1..2, period, 1) + during(10..300, period, FLOOD_BYTES);
+        assert_eq!(crowded(&[after_a_warm_up, after_a_warm_up]), [0; 0]);
     }
 
     #[test]
     fn a_large_reply_now_and_then_is_no_flood() {
-        let pages = |period| if period % 10 < 2 { 10 * FLOOD_BYTES } else { 0 };
-        assert_eq!(crowded(&[pages, |_| 1]), [0; 0]);
-    }
-
-    #[test]
-    fn a_neighbour_that_leaves_is_forgotten() {
-        assert_eq!(crowded(&[|_| FLOOD_BYTES, |period| u64::from(period <= 10)]), Vec::from_iter(4..=30));
+        assert_eq!(crowded(&[|period| during(0..3, period % 50, 20 * FLOOD_BYTES), |_| 1]), [0; 0]);
     }
 }
