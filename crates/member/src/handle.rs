@@ -39,8 +39,8 @@ use tokio::sync::{Notify, oneshot, watch};
 const CALL_MS: u64 = 5_000;
 /// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// While the cluster has no leader, a call stops waiting for one this many ms before its own timeout. The client then
-/// gets the error "no leader" instead of a timeout.
+/// A call that waits for a leader gives up this many ms before the call's timeout, so that the client gets the error
+/// "no leader" instead of a timeout.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
@@ -145,17 +145,17 @@ struct LeaseBatch {
     is_urgent: bool,
 }
 
-/// Whether the client application is blocked on the reply to a lease request.
+/// Whether a lease request must be sent at once, or may be delayed briefly to join a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// The application probably waits for the reply.
+    /// Send at once, because the client application is probably blocked on the reply.
     Awaited,
-    /// The application renews in the background, long before the lease would expire.
+    /// The request may be delayed. It is a periodic renewal, sent long before the lease would expire.
     Background,
 }
 
-/// A command whose caller waits for the outcome. If this guard is dropped before the outcome arrives, the caller has
-/// disconnected or timed out, and the command is abandoned.
+/// A guard that a caller holds while it waits for the outcome of its command. If the caller disconnects or times out
+/// first, dropping the guard unregisters the caller and tells the node to stop trying to replicate the command.
 struct Awaited<'a> {
     handle: &'a HandleParts,
     id: u64,
@@ -200,8 +200,7 @@ impl MemberHandle {
         Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
-    /// Posts the commands that this client thread has collected to the node, in batches. Runs forever on each client
-    /// thread.
+    /// Sends this client thread's queued commands to the node, in batches. Runs forever on each client thread.
     ///
     /// The first command of a batch wakes this task. Tokio first runs the tasks that were already runnable, and these
     /// may add more commands. So a burst of calls locks the node's mailbox and wakes the node only once.
@@ -215,7 +214,7 @@ impl MemberHandle {
         }
     }
 
-    /// Posts the lease requests that this client thread has collected to the node. Runs forever on each client thread.
+    /// Sends this client thread's queued lease requests to the node, in batches. Runs forever on each client thread.
     ///
     /// Each batch costs a round of messages between the members. So background renewals are held back until a short
     /// interval has passed since the previous batch.
@@ -337,15 +336,16 @@ impl MemberHandle {
         )
     }
 
-    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, the command's id is stored
-    /// there at once, for a later call of [`Self::stages`].
+    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, this method stores the
+    /// command's id in it before returning. With that id, the caller can later get the command's timing from
+    /// [`Self::stages`].
     pub fn propose_noted<'a>(
         &'a self,
         connection: u32,
         noted: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
-        // Submit the command before the future is created. Capturing the command would make the future larger.
+        // Submit the command outside the `async` block, so that the future does not have to store it and stays small.
         let mut submitted = self.submit(connection, noted, command);
         async move {
             // Match by reference, because moving the value would make the future larger.
@@ -382,10 +382,9 @@ impl MemberHandle {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
-        // Below feature level 3, some members may run an older release that ignores two fields: `allowance` (the
-        // command's cost limit) and `author` (who made the write). Those members would apply a command that newer
-        // members refuse as too costly, and would store no author. Clear both fields, so that all members reach the
-        // same state.
+        // Below feature level 3, some members may run an older release that ignores `allowance` (the command's cost
+        // limit) and `author` (who made the write). Clear both fields. Otherwise only the newer members would enforce
+        // the limit and store the author, and the members' data would diverge.
         if parts.reader.feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
             command.author.clear();
@@ -478,7 +477,8 @@ impl MemberHandle {
     /// Replicates a no-op command. If that succeeds, no earlier command of this member is still in flight: each one has
     /// been applied, or will never be.
     pub async fn probe_log(&self) -> Result<(), CallError> {
-        // Listing the alarms serves as the no-op. etcd's health checks use it too, and every release understands it.
+        // The no-op is a default `AlarmRequest`, which only lists the alarms. Every release understands that command,
+        // and etcd's health checks use it too.
         self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)
     }
 

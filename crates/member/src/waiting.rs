@@ -26,8 +26,8 @@ use tokio::sync::{Notify, oneshot};
 pub(crate) const COMMANDS_MAX: usize = 65_536;
 /// Maximum total size of the commands that wait at one member, in bytes.
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
-/// Maximum number of reads and lease requests that wait at one member. There is no limit per connection here. Each such
-/// request belongs to an open call, and `quorate_net::load` already keeps one connection from opening too many.
+/// Maximum number of reads and lease requests that wait at one member. These requests need no separate limit per
+/// connection, because `quorate_net::load` already limits the open calls of each connection.
 pub(crate) const READS_MAX: usize = 524_288;
 
 /// Maximum capacity, in results, that a delivery buffer keeps between batches. A buffer that grew larger during a burst
@@ -143,8 +143,8 @@ struct LeaseWaiter {
 
 #[derive(Default)]
 struct Reads {
-    /// Key in `groups` of the one group that new reads may still join, because the node has not requested a read index
-    /// for it yet.
+    /// The group that new reads may still join, as a key into `groups`. A group accepts new reads until the node thread
+    /// takes its request for a read index.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
@@ -209,7 +209,7 @@ impl Waiting {
         }
     }
 
-    /// Returns the commands whose stages are traced.
+    /// Returns the commands of calls that are sampled for tracing.
     pub fn followed(&self) -> &Arc<FollowedCommands> {
         &self.followed
     }
@@ -248,7 +248,7 @@ impl Waiting {
         self.commands.lock().remove(id);
     }
 
-    /// Returns whether this process assigned the id, so that a caller may be waiting for the command here.
+    /// Returns whether this process assigned the command id `id`. Only such a command can have a caller waiting here.
     pub fn is_local(&self, id: u64) -> bool {
         id >= self.first_id && id < self.next_id.load(Ordering::Relaxed)
     }
@@ -310,9 +310,9 @@ impl Waiting {
         ready.shrink_to(KEPT_CAPACITY_MAX);
     }
 
-    /// Registers a linearizable read. Returns a ticket, and a receiver that resolves when the read may run. The caller
-    /// must post the ticket to the node to request a read index. The ticket is `None` if the read shares the request of
-    /// an earlier read, so that there is nothing to post.
+    /// Registers a linearizable read. Returns a ticket (a request id) and a receiver that resolves when the read may
+    /// run. The caller must send the ticket to the node to request a read index. If the read can share an earlier
+    /// read's request, the ticket is `None` and the caller sends nothing.
     pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
@@ -330,9 +330,9 @@ impl Waiting {
         Ok((Some(ticket), receiver))
     }
 
-    /// Stops further reads from joining the group of `ticket`. The node thread calls this just before it requests the
-    /// group's read index. That index may not cover writes that are acknowledged after the request. So a read that
-    /// begins later needs a new index, or it could miss such a write.
+    /// Stops further reads from sharing the read-index request `ticket`. The node thread calls this just before it
+    /// passes that request to the node. A read that begins later needs its own read index: with the shared one, it
+    /// could miss a write that was acknowledged in between.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {

@@ -1,8 +1,8 @@
 //! The addresses of a peer, and the order in which to try them.
 //!
-//! Addresses come from the table of members and from the peer itself. A member that was down may have an outdated
-//! table, if its peers moved in the meantime. A peer that moved can still connect to that member and advertise its new
-//! addresses, which lets the member connect back.
+//! Addresses come from two sources: the cluster's table of members, and the peer itself, which advertises its addresses
+//! when it connects. The table alone is not enough. If a peer moved while this member was down, this member's table is
+//! outdated, and only the advertised addresses let it reach that peer.
 //!
 //! Advertised addresses never displace the table's addresses, and they are dropped when the peer's entry in the table
 //! changes.

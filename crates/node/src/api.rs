@@ -93,16 +93,17 @@ pub enum Input {
     Tick,
     /// Local callers want these commands replicated. Each command has a unique id.
     Propose(Vec<Command>),
-    /// The callers of the commands with these ids have stopped waiting. The node drops the commands that it has not yet
-    /// proposed or forwarded, and does not retry the others.
+    /// The callers of the commands with these ids have stopped waiting. The node drops each of these commands unless it
+    /// has already proposed it or forwarded it to the leader. In that case, the node only stops retrying it.
     GivenUp(Vec<u64>),
     /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
         /// A number that identifies the request. The node's answer repeats it.
         ticket: u64,
     },
-    /// Local callers renew leases or ask for their remaining time. The node answers with [`Effect::LeaseReplies`] or
-    /// [`Effect::LeasesRefused`]. Below [`FeatureLevel::V0_3`] a renewal must be proposed as a command instead.
+    /// Local callers want to renew leases or to query their remaining time. The node answers with
+    /// [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`]. While the cluster is below [`FeatureLevel::V0_3`],
+    /// callers must send renewals through the log instead, with [`Input::Propose`].
     AskLeases(Vec<LeaseRequest>),
     /// A reading of the wall clock. The driver reports one about twice a second.
     TimeOfDay {
@@ -152,8 +153,8 @@ pub enum Input {
     },
     /// The result of [`Effect::BuildSnapshot`]: a snapshot that can be sent, or `None` if the store cannot be trusted.
     SnapshotBuilt(Option<SnapshotPoint>),
-    /// The snapshot that was built at this index cannot be read. The next follower that needs a snapshot gets a new
-    /// one, built from the files that the store has by then.
+    /// The driver could not read a snapshot's files while sending them. The node discards that snapshot, and requests a
+    /// new one when a follower next needs one.
     SnapshotUnreadable {
         /// Index of the last log entry that the snapshot contains.
         index: u64,
@@ -174,9 +175,7 @@ pub enum Input {
     SnapshotInstalled {
         /// The position of the snapshot.
         point: SnapshotPoint,
-        /// The leases in the snapshot. Despite its name, a lease's `renewals` field is a sequence number, which changes
-        /// whenever a log entry grants or renews the lease. The node copies it into the command that expires the lease.
-        /// The store ignores that command if the number has changed since, so a lease that was just renewed survives.
+        /// The leases in the snapshot. They replace the leases whose deadlines the node tracks.
         leases: Vec<LeaseRecord>,
         /// The members in the snapshot.
         members: Membership,
@@ -189,7 +188,8 @@ pub enum Input {
     /// members. An empty list means that none needs repair. The driver reports the list again after each
     /// [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
-    /// Reports whether the applied state has a CORRUPT alarm for this member. The driver also reports this at start-up.
+    /// Whether the store holds a CORRUPT alarm for this member. The driver reports this at start-up, and whenever the
+    /// alarms may have changed.
     OwnAlarm {
         /// Whether the alarm is active.
         stands: bool,
@@ -260,7 +260,8 @@ pub enum Effect {
         /// Index of the last entry that may be dropped.
         up_to: u64,
     },
-    /// These linearizable reads may run now: a read index was confirmed for them, and the store has applied it.
+    /// These linearizable reads may run now: their read index is confirmed, and the store has applied the log up to
+    /// that index.
     ReadReady {
         /// The callers' tickets.
         tickets: Vec<u64>,
@@ -288,9 +289,9 @@ pub enum Effect {
         /// Why the commands were refused.
         reason: Refusal,
     },
-    /// This member's log lacks entries that the member acknowledged earlier, so its files were lost or replaced by
-    /// older ones. The member must stop. Otherwise the cluster would count it as holding those entries, both in
-    /// elections and when it commits.
+    /// This member's log lacks entries that it acknowledged earlier, which means that its files were lost or replaced
+    /// by older ones. The member must stop, because Raft's elections and commits are safe only if members keep every
+    /// entry that they have acknowledged.
     LogTooShort {
         /// The member has acknowledged the log at least up to this index, according to the leader.
         acknowledged: u64,
@@ -321,9 +322,9 @@ pub enum Refusal {
     LeaderChanged,
     /// The member is stopping.
     Stopped,
-    /// The learner that is to be promoted lacks too much of the log.
+    /// A learner cannot be promoted, because its log is too far behind the leader's.
     LearnerNotReady,
-    /// The learner that is to be promoted is not a member.
+    /// The request names a member that is not in the cluster.
     MemberNotFound,
 }
 

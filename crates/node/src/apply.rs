@@ -28,8 +28,8 @@ use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
 /// Maximum number of tasks that may queue up while an entry waits for the repair of a broken record. If more arrive,
-/// the loop gives up on the repair and quarantines the store, so that it is replaced as a whole. The limit can be high,
-/// because queued tasks share the data of their entries with the log in memory.
+/// the loop gives up on the repair and quarantines the store, so that it is replaced as a whole. The queued tasks take
+/// little memory, because their entries share buffers with the in-memory Raft log.
 const POSTPONED_MAX: usize = 100_000;
 
 /// A unit of work on the store. `W` is the type of the work that the driver defines itself.
@@ -99,7 +99,8 @@ pub enum Step<W> {
 pub enum News {
     /// An input for the node.
     Node(Box<Input>),
-    /// An entry needs a broken record, and waits until the record is repaired. The string describes the damage.
+    /// The loop has paused, because the current entry must read a record that is broken. The loop resumes when the
+    /// record is repaired. The string describes the damage.
     Stalled(String),
     /// Records from another member were used to repair broken records.
     RecordsRepaired {
@@ -119,14 +120,14 @@ pub enum News {
     BrokenAlone(String),
     /// The quarantined store was replaced with another member's store, which has applied the log up to this index.
     Replaced(u64),
-    /// The data of the member with this id differs from the majority's. The id is 0 if the members differ and no
-    /// majority of them has the same data.
+    /// A consistency check found that the member with this id has different data than the majority. The id 0 means that
+    /// the members disagree and there is no majority.
     Differs(u64),
     /// The store is in quarantine, and no other member can supply a replacement. The process must stop. An operator can
     /// then restore a backup, or keep the readable data with `--force-new-cluster`.
     NoRepairSource,
-    /// Committed entries wait in memory while the store is in quarantine, and they have exceeded their size limit. The
-    /// process must restart. It then reads them again from its write-ahead log.
+    /// Too many bytes of committed entries have piled up in memory while the quarantined store waits to be replaced.
+    /// The process must restart. No entry is lost, because the write-ahead log has them all.
     TooMuchHeld,
 }
 
@@ -149,18 +150,18 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. While it is untrusted or an entry is partly applied ([`Self::is_at_rest`] is false), the driver may
-    /// change it only to carry out a [`Step`].
+    /// The store. While it may be damaged or an entry is partly applied ([`Self::is_at_rest`] is false), the driver
+    /// must not change it, except to carry out a [`Step`].
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// The reason why no further entry may be applied: the store is damaged, or differs from the majority's.
-    /// [`Self::conclude`] takes it, and either stalls the loop or quarantines the store.
+    /// Why applying has stopped: the store is damaged, or its data differs from that of most members.
+    /// [`Self::conclude`] consumes this reason, and either pauses the loop for a repair or quarantines the store.
     doubt: Option<String>,
-    /// Whether the first of `entries` needs a broken record, and waits for that record to be repaired.
+    /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
     /// Tasks that arrived while `is_stalled` was set, and have not run yet.
     postponed: VecDeque<Task<W>>,
@@ -191,7 +192,7 @@ impl<W> ApplyLoop<W> {
         self.held.is_some()
     }
 
-    /// Returns whether an entry needs a broken record, and waits for that record to be repaired.
+    /// Returns whether the current entry is blocked until a broken record is repaired.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
@@ -214,9 +215,9 @@ impl<W> ApplyLoop<W> {
     /// Reports two facts to the node at start-up: whether the store is broken, and whether the store holds a CORRUPT
     /// alarm for this member. The driver must call this before it applies any entry.
     ///
-    /// The alarm alone does not prove damage. Alarms are replicated, so if the damaged store was replaced just before
-    /// the restart, the healthy replacement contains the alarm too. The node therefore clears the alarm unless this
-    /// function also reports the store as broken.
+    /// The node needs both facts, because the alarm can be outdated. For example, the member may have restarted after
+    /// its damaged store was replaced, but before the alarm was cleared. If the store is not broken, the node clears
+    /// the alarm.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -344,9 +345,9 @@ impl<W> ApplyLoop<W> {
         self.doubt.as_deref()
     }
 
-    /// Acts on any damage that [`Self::apply`] found. If an entry is partly applied, the loop stalls until the broken
-    /// record is repaired. Otherwise the store goes into quarantine. The driver calls this after it has answered the
-    /// callers of the entries that were applied successfully.
+    /// Acts on any damage that [`Self::apply`] found. If a broken record interrupted an entry, the loop stalls until
+    /// that record is repaired. For any other damage, the store goes into quarantine. The driver calls this after it
+    /// has answered the callers of the entries that were applied successfully.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
