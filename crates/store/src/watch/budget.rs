@@ -4,14 +4,13 @@
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Maximum number of events that are offered to watchers between taking the hub's lock and releasing it. An event
-/// counts once for each watcher. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
+/// Bounds how long the hub's lock is held: the maximum number of events that the hub tries to queue before it releases
+/// the lock. An event counts once for each watcher. Queueing this many events takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
-/// Bounds the memory that stalled clients hold. A client counts as stalled if it takes nothing from its stream's queue
-/// while the hub adds more than this many bytes to all queues together. The hub then drops that *stale* queue.
+/// Bounds the memory held for clients that have stopped reading. The hub drops a stream's queue if the client reads
+/// nothing while more than this many bytes are added to the queues of all streams together.
 const QUEUED_BYTES_MAX: u64 = 112 << 20;
-/// Each time this many more bytes have been queued for watchers, the hub looks for clients that have stopped reading,
-/// and drops their queues.
+/// Interval between two checks for clients that have stopped reading, measured in bytes added to all queues.
 const CHECK_BYTES: u64 = 16 << 20;
 
 /// The number of events in one revision, and their total size.
@@ -21,8 +20,8 @@ pub(super) struct RevisionSize {
     pub(super) bytes: usize,
 }
 
-/// Counters for two limits that all streams share: the events offered to watchers while the hub's lock is held
-/// (`PROMISED_MAX`), and the memory of queued events (`QUEUED_BYTES_MAX`).
+/// Counters for two limits that all streams share. `PROMISED_MAX` bounds how long the hub's lock is held, and
+/// `QUEUED_BYTES_MAX` bounds the memory of queued events.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     /// Number of events that were passed to [`Self::promise`] since the hub's lock was taken.
@@ -39,9 +38,9 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Adds `events` to the number of events offered to watchers since the hub's lock was taken. Returns whether the
-    /// caller may offer them, which it may if that number was below `PROMISED_MAX` before the addition. So the first
-    /// call always succeeds, and even a huge revision reaches at least one watcher.
+    /// Limits the work done while the hub's lock is held. Returns whether the caller may process `events` more events,
+    /// and counts them. The check against `PROMISED_MAX` uses the count from before this call. So the first call after
+    /// locking always succeeds, and even a huge revision reaches at least one watcher.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;

@@ -37,9 +37,9 @@ const KEYS_BYTES: usize = 1 << 20;
 /// Number of past events that are handed to the watchers of ranges before the registry's lock is released. It is
 /// exceeded only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// Decides which watchers are *dense*: a dense watcher matches at least 1 in `SPARSE` of the records last read for it.
-/// Reading the log for such a watcher alone wastes little. So it gets its own reads, and does not wait for the scan of
-/// the log that far-behind watchers share.
+/// A watcher is *dense* if it matched at least 1 in `SPARSE` of the records last read for it. Reading the log just for
+/// such a watcher wastes little. So it gets its own reads even when it is far behind, and does not wait to share a scan
+/// of the log with other watchers.
 const SPARSE: usize = 16;
 
 /// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
@@ -64,7 +64,7 @@ struct Sharer<'a> {
     given: usize,
 }
 
-/// The state of the scan of the log that is shared by the watchers that are far behind.
+/// The state of the shared scan, which reads the log once for all watchers that are far behind.
 #[derive(Default)]
 pub(super) struct SharedScan {
     /// The next revision to be read.
@@ -188,8 +188,9 @@ impl WatchHub {
         }
     }
 
-    /// Reads a bounded piece of the log from revision `from` on, which is where the first of the `waiting` watchers
-    /// continues. The one read serves every watcher in `waiting` whose next revision lies within the piece.
+    /// Serves several watchers with one read. Reads a bounded piece of the log, starting at `from`, the next revision
+    /// that the first watcher in `waiting` needs. Then queues events for every watcher in `waiting` whose next revision
+    /// lies within that piece.
     fn read_together(&self, waiting: &[Near], from: i64, to: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
         let reached = from..from.saturating_add(history::RECORDS_MAX as i64);
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
@@ -240,12 +241,12 @@ impl WatchHub {
         // The watchers that remain in `together` got all their events from this piece. Mark them as synced, or queue
         // them for the history after the piece.
         self.with_quietly(woken, |registry| {
-            // If the piece ends before the first revision that a watcher needs, the filter below skips that watcher. It
-            // keeps its place among the waiting watchers, and a later read serves it.
+            // The filter skips a watcher whose history begins after the piece. That watcher keeps its place in line for
+            // a later read.
             //
-            // No watcher is skipped if the piece reaches the newest revision (`is_end`), because there is nothing more
-            // to read. A watcher can need an even later revision, for example after a snapshot replaced the store.
-            // `leave_near` marks it as synced.
+            // If the piece reaches the newest revision (`is_end`), there is nothing left to read, so the filter skips
+            // no watcher. This matters for a watcher that is ahead of the store, as can happen after a snapshot
+            // replaced the store: `leave_near` marks it as synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
@@ -344,8 +345,8 @@ impl Registry {
         given
     }
 
-    /// Advances a watcher at `Stage::Near` that was given all its events below revision `next`. If it has caught up, it
-    /// gets further events as they are published. Otherwise it waits again, for the history from `next` on.
+    /// Moves a watcher on after a read of history has given it all its events below revision `next`. If it has caught
+    /// up, it gets further events as they are published. Otherwise it waits for another read, from `next` on.
     fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
         if !self.is_unchanged(near) {
             return;
@@ -362,17 +363,16 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // Only `resume_after_repair` wakes a `Stuck` watcher, so a watcher that became `Stuck` after that call
-            // would wait forever. A repair first clears the store's `corrupt` flag, and then takes the registry's lock
-            // to make that call. Our caller read `is_corrupt` under the same lock, so if it is true, the call is still
-            // to come.
+            // Wait for a repair only if the store is still corrupt. If the repair has already finished, nothing would
+            // wake the watcher, so it retries below. The wake-up cannot be missed: a repair clears the `corrupt` flag
+            // before it takes the registry's lock to wake watchers, and our caller read the flag under that lock.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
     }
 
-    /// Prepares the next read of the scan of the log that far-behind watchers share, and returns what to do. A waiting
-    /// watcher joins the scan here if the next revision that it needs is among those about to be read.
+    /// Plans the next step of the shared scan, which reads the log once for all watchers that are far behind. A waiting
+    /// watcher joins the scan here if the next read covers the revision that it needs.
     fn board(&mut self, is_corrupt: bool) -> Step {
         // After a failed read, all watchers leave the shared scan, at most `BATCH` of them per call.
         if let Some(fate) = self.pass.fate {
@@ -431,8 +431,8 @@ impl Registry {
         }
     }
 
-    /// Advances the shared scan to revision `next`. Once the scan is beyond the last published revision, its watchers
-    /// have caught up, and each call switches one batch of them to getting events as they are published.
+    /// Advances the shared scan to revision `next`. If that is beyond the last published revision, the scan's watchers
+    /// have caught up. Up to `BATCH` of them then become synced, and later calls handle the rest.
     fn pass_on(&mut self, next: i64) {
         self.pass.at = next;
         if next <= self.published {

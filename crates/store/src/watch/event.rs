@@ -37,9 +37,9 @@ impl EventRecord {
         }
     }
 
-    /// Marks the event as queued, and returns how many bytes of memory queueing it costs. All queues share one copy of
-    /// the event, so only the first call returns its size, plus an estimate for its cached encodings. Later calls
-    /// return 0.
+    /// Marks the event as queued, and returns how many bytes of memory that adds. The first call returns the event's
+    /// size plus an estimate for its cached encodings. Later calls return 0, because all queues share one copy of the
+    /// event.
     pub(super) fn note_queued(&self) -> usize {
         if self.was_queued.load(Relaxed) {
             return 0;

@@ -63,8 +63,7 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
 }
 
 /// Selects the versions of a key for one read of history: from the start of `versions` up to revision `to`, or until
-/// `RECORDS_MAX` or `bytes_max` is reached. Also returns the revision at which the next read must start. The remaining
-/// versions are not visited, so a key with a long history costs no more.
+/// `RECORDS_MAX` or `bytes_max` is reached. Also returns the revision at which the next read must start.
 fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.take_while(|version| version.main <= to) {

@@ -15,12 +15,12 @@ pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
     /// The watcher has just fallen behind: a new event could not be queued for it. Either its stream's queue was full,
-    /// or the hub had offered too many events since it took its lock (`Budget::promise`). The watcher stays in
-    /// `Lists::synced` until `Registry::sweep` schedules a read of the history that it missed.
+    /// or the hub had reached its limit on work under the lock (`Budget::promise`). The watcher is still listed in
+    /// `Lists::synced`, until `Registry::sweep` schedules a read of the history that it missed.
     Fallen(i64),
-    /// The watcher waits for a read of history in `Lists::near`, which is served first come, first served. A watcher
-    /// waits here, and not at `Far`, if it watches a single key, is only slightly behind, matches many of the records
-    /// read for it, or has just left `Parked`.
+    /// The watcher waits in a FIFO queue (`Lists::near`) for its history to be read. A watcher waits here, and not at
+    /// `Far`, if it watches a single key, is only slightly behind, matched many of the records last read for it, or has
+    /// just left `Parked`.
     Near { from: i64, turn: u64 },
     /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
     Far(i64),

@@ -166,9 +166,9 @@ impl WatchHub {
         Self { core, shared: Arc::new(shared) }
     }
 
-    /// Returns a history reader, on which the caller runs [`HistoryReader::work`] in a dedicated thread. The hub
-    /// invokes `call`, from any thread, when there is work; `call` must not block. Without a history reader, each
-    /// stream reads the history that it needs when it is asked for events.
+    /// Lets a dedicated thread read history for the watchers that are behind. That thread must run
+    /// [`HistoryReader::work`] on the returned handle. The hub invokes `call`, from any thread, when there is work;
+    /// `call` must not block. If `keep` is never called, each stream reads its own history when it is asked for events.
     pub fn keep(&self, call: Arc<dyn Fn() + Send + Sync>) -> HistoryReader {
         self.shared.registry.lock().history_reader = Some(call);
         HistoryReader { core: Arc::downgrade(&self.core), shared: Arc::downgrade(&self.shared) }
@@ -219,14 +219,13 @@ impl WatchHub {
         self.shared.registry.lock().watchers() > 0
     }
 
-    /// Publishes all changes up to `revision`. The caller passes `None` if it built no events, because no watcher
-    /// existed when it applied the changes. A watcher that was created in the meantime then reads the changes from
-    /// history.
+    /// Publishes all changes up to `revision`. `events` is `None` if no watcher existed when the changes were applied.
+    /// A watcher that was created since then reads the changes from history.
     pub(crate) fn publish(&self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         self.with(|registry| registry.publish(revision, events));
     }
 
-    /// Resumes the watchers that wait for broken records. Call it when the records can be read again.
+    /// Resumes the watchers that wait for the repair of broken records. Call it when the records can be read again.
     pub(crate) fn resume_after_repair(&self) {
         self.with(Registry::resume_after_repair);
     }

@@ -13,14 +13,13 @@ use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Limit on the bytes of events from history in one stream's queue. It is low, because these events can be read from
-/// disk again when the client is ready. Live events may have a higher limit (`StreamLimits`), because all streams share
-/// one copy of each.
+/// Limit on the bytes of past events, read from the log, in one stream's queue. It is low, because more can be read
+/// when the client is ready. Newly published events have a separate limit (`StreamLimits`). That one can be higher,
+/// because all streams share one copy of such an event.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
-/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. The queue's
-/// usual limit is checked only at a watcher's first event of a revision, so a revision can overfill the queue. This
-/// constant bounds the excess. It does not apply to the first watcher that gets the revision, since a larger revision
-/// could otherwise never be delivered.
+/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A revision is
+/// never split, so it can overfill the queue; this constant bounds the excess. The first watcher to get the revision is
+/// exempt, so that a revision above this size can still be delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
@@ -63,8 +62,8 @@ pub(super) enum Given {
     /// The watcher is gone, or is not at the `Stage` that the caller expected. For example, a watcher that has fallen
     /// behind refuses a live event, and reads it from history later.
     Elsewhere,
-    /// The event was refused: the stream's queue is full, or the hub has offered too many events since it took its lock
-    /// (`Budget::promise`). The watcher must later read history from this event's revision on.
+    /// The event was not queued, because the stream's queue is full or the hub has reached its limit on work under the
+    /// lock (`Budget::promise`). The watcher must later read history from this event's revision on.
     Full,
 }
 
@@ -90,14 +89,13 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// Used to detect a client that has stopped reading. [`Budget::now`] counts the bytes ever queued for all streams,
-    /// and this is its value when this stream last took from its queue. If the counter gets far ahead of this value,
-    /// the hub drops the queue. `give` also updates this field while the queue is empty or holds only the revision
-    /// being added.
+    /// Detects a client that has stopped reading. This is a byte count, not a time: the total bytes ever queued for all
+    /// streams ([`Budget::now`]), as of when this client last read or had nothing to read. If that total grows far
+    /// beyond this value, the hub drops the queue.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
-    /// Whether a progress request waits for its reply.
+    /// Whether the client has sent a progress request that is not yet answered.
     pub(super) progress_asked: bool,
     next_id: i64,
     /// Number of watchers that are behind.
@@ -209,7 +207,7 @@ impl Stream {
         !self.queue.is_empty()
     }
 
-    /// Returns whether the stream has taken all published events: the queue is empty and no watcher is behind.
+    /// Returns whether this stream has nothing left to deliver: its queue is empty and no watcher is behind.
     pub(super) fn is_settled(&self) -> bool {
         self.queue.is_empty() && self.behind == 0
     }
@@ -232,9 +230,9 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits how many events are offered to watchers before the hub's lock is released. Charge it once for
-        // each watcher and revision, with all events of the revision that could match the watcher's range. Charge it
-        // before applying the watcher's filters, because an event that is filtered out takes time as well.
+        // `budget` limits how long the hub's lock is held. At a watcher's first event of a revision, count all events
+        // of that revision against it, or just one if only a single key is watched. This comes before the watcher's
+        // filters, because an event that is filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -274,9 +272,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue is empty or holds only the revision that is being added, so the client is not late. Record it
-            // as having just read (`moved_at`). Otherwise the bytes of one huge revision would make it look stalled,
-            // and `Registry::sweep_stale` would drop its queue.
+            // The hub drops this queue if too many bytes are queued, over all streams, while the client reads nothing.
+            // `moved_at` is where that byte count starts. This client has read all earlier revisions, so restart the
+            // count. Otherwise one huge revision could get the queue dropped before the client can read it.
             self.moved_at = budget.now();
         }
 

@@ -74,9 +74,8 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache the piece only if the read stopped before `to`, at its limit on bytes or records. A read that
-                // reached `to` usually ends at the newest revision. Its result is not worth caching, because later
-                // reads also need the revisions that are written in the meantime.
+                // Cache only a full piece, one that hit its limit on bytes or records before revision `to`. A shorter
+                // piece usually ends at the newest revision, so new writes soon make it incomplete for later reads.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

@@ -23,11 +23,11 @@ use std::sync::Arc;
 /// Maximum number of watchers that a bulk operation processes before it releases the hub's lock. A batch takes at most
 /// about a millisecond.
 pub(super) const BATCH: usize = 1_024;
-/// A watcher that is behind by fewer revisions than this gets its history in order of arrival (`Stage::Near`). A
-/// watcher that is further behind usually waits for a scan of the log that it shares with others (`Stage::Far`).
+/// A watcher that is behind by fewer revisions than this waits in a FIFO queue for a read of its history
+/// (`Stage::Near`). A watcher that is further behind usually waits to join a shared scan of the log (`Stage::Far`).
 const NEAR_REVISIONS: i64 = 4_096;
-/// Maximum number of parked watchers (those that wait for room in their stream's queue) that resume each time the
-/// stream takes from its queue.
+/// A watcher is *parked* while it waits for room in its stream's queue. Each time items are taken from that queue, at
+/// most this many parked watchers resume.
 const UNPARKED: usize = 256;
 
 /// Limit on wasted work in one call of `publish`. A watcher that has fallen behind, or whose stream is closed, stays in
@@ -44,12 +44,11 @@ pub(super) struct Watcher {
     pub(super) stage: Stage,
     /// The first revision that the watcher needs. Older events are skipped.
     pub(super) first: i64,
-    /// The last revision of which an event was queued for this watcher. Further events of that revision are queued even
+    /// The revision of the last event that was queued for this watcher. Further events of that revision are queued even
     /// if the stream's queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// The last revision that was charged to the hub's `Budget` for this watcher. The budget limits how many events are
-    /// offered before the hub's lock is released. `Stream::give` charges a whole revision at its first event, and uses
-    /// this field to avoid charging it again at the following events.
+    /// Lets `Stream::give` recognize the first event of each revision: this is the revision of the last event that it
+    /// examined for this watcher, or 0 after a change of stage.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
@@ -153,7 +152,7 @@ impl Registry {
         }
     }
 
-    /// Creates a watcher. Returns its id and the published revision.
+    /// Creates a watcher. Returns its id and the hub's current revision (`published`).
     pub(super) fn create(&mut self, stream_id: u64, mut spec: WatchSpec) -> Result<(i64, i64), WatchRefused> {
         let published = self.published;
         let Some(stream) = self.streams.get_mut(&stream_id) else {
@@ -210,8 +209,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // At its new stage, the watcher may be offered the same revision again. Forget that this revision was charged
-        // to `self.budget`, so that `Stream::give` charges the repeated work too.
+        // `Stream::give` counts each revision once against the limit on work under the lock (`self.budget`), and
+        // remembers it in `visiting`. Clear that, so that the revision counts again if the new stage repeats it.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -265,9 +264,9 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // Wake the stream, so that it calls `Registry::take`, the only caller of `unpark`. Queued events would wake it
-        // too, but there may be none: a watcher is also parked when the hub has offered too many events since it took
-        // its lock (`Budget::promise`).
+        // A parked watcher resumes only when its stream calls `Registry::take`, so wake the stream. Do not rely on
+        // queued events to wake it. The queue may be empty, because a watcher is also parked when the hub reaches its
+        // limit on work under the lock (`Budget::promise`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -329,9 +328,9 @@ impl Registry {
                     }
                 });
 
-                // From time to time, wake the history reader so that it runs `sweep_stale`, which drops the queues of
-                // stalled clients. The argument names a stream to wake instead if the hub has no history reader. That
-                // is not needed here, so pass 0, which is no stream's id.
+                // The history reader's thread also drops the queues of clients that have stopped reading
+                // (`sweep_stale`), so wake it from time to time. The argument 0 is no stream's id: if the hub has no
+                // such thread, the call wakes nothing.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -342,8 +341,8 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    /// Queues one event for the synced watchers of its key. `Lists::synced` may still hold watchers that have fallen
-    /// behind or whose stream is closed. Returns how many of those were visited, to no effect.
+    /// Queues one event for the synced watchers of its key. Returns the number of wasted visits: watchers that are
+    /// still in `Lists::synced`, although they have fallen behind or their stream is closed.
     fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
         let fallen_before = fallen.len();
@@ -450,8 +449,8 @@ impl Registry {
             left -= 1;
             let found = self.streams.get_mut(&id).filter(|stream| self.budget.is_stale(stream.moved_at));
             let Some(stream) = found else { continue };
-            // `left` is the remaining work limit, where moving one watcher to another stage costs 1. Dropping a queued
-            // item is far cheaper, so 64 items cost 1.
+            // Count the dropped items against the work limit `left`. Dropping an item is cheap, so 64 items count as
+            // much as one watcher.
             left = left.saturating_sub(stream.waiting() / 64);
             for (watch_id, from) in stream.drop_events() {
                 left = left.saturating_sub(1);
@@ -513,9 +512,9 @@ impl Registry {
         for watch_id in unparked {
             let address = Address { stream: stream_id, watch_id };
             if let Some(Stage::Parked { from, turn }) = self.stage_of(address) {
-                // Use `Stage::Near`, which is served in order of arrival, even if the watcher is far behind. A watcher
-                // at `Stage::Far` waits for a scan of the log that it shares with others. It would have to wait for a
-                // new scan each time it fills its stream's queue.
+                // Put the watcher into the FIFO queue for reads of history (`Stage::Near`), even if it is far behind.
+                // At `Stage::Far` it would join a shared scan of the log, which does not pause for a slow client. Each
+                // time its stream's queue filled up, the watcher would drop out and have to wait for the next scan.
                 self.set_stage(address, Stage::Near { from, turn });
                 self.wake_history_reader(stream_id);
             }

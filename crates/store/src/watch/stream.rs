@@ -154,9 +154,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // `stop_at` returns `Broken` if it cancels the watcher, and `None` if the watcher waits for a
-                        // repair. It also returns `None` if the watcher had already ended (`taken.end`), because
-                        // `Registry::take` has removed it. The client must still learn of that end, so send `Broken`.
+                        // The events cannot be read. `stop_at` either cancels the watcher and returns `Broken`, or
+                        // makes it wait for a repair. It can do neither if the watcher has already ended (`taken.end`)
+                        // and was removed. In that case, send `Broken` here, so that the client learns of the end.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -192,9 +192,9 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // Only `resume_after_repair` wakes a `Stuck` watcher, so a watcher that became `Stuck` after that call
-            // would wait forever. A repair first clears `corrupt`, and then takes the registry's lock to make that
-            // call. The lock is held here, so if `corrupt` is set, the call is still to come.
+            // Wait for a repair only if the store is still corrupt. If the repair has already finished, nothing would
+            // wake the watcher, so it retries at once. The wake-up cannot be missed: a repair clears `corrupt` before
+            // it takes the registry's lock to wake watchers, and that lock is held here.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -219,9 +219,9 @@ impl Registry {
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
-                    // Choose the revision for the response header, normally that of the last event. If nothing more is
-                    // queued for the watcher, raise it to `reached`, the store's revision when the watcher last caught
-                    // up with history. etcd reports that revision too.
+                    // The response header normally carries the revision of the last event. If the watcher has caught up
+                    // with history and nothing more is queued for it, report the store's revision at which it caught up
+                    // (`reached`), if that is higher. etcd does the same.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
