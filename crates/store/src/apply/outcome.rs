@@ -27,8 +27,8 @@ pub struct Outcome {
     /// Set if the entry started a consistency check: the entry's index, and this member's digest (a hash of its state)
     /// at that entry. The member must report both to the cluster, which compares the members' digests.
     pub digest_asked: Option<(u64, u64)>,
-    /// If the entry decided a consistency check, the ids of the members whose digest differs from the majority's. If no
-    /// digest has a majority, the list holds the id 0 instead.
+    /// If the entry completed a consistency check, the ids of the members whose digest (state hash) differs from the
+    /// majority's. If no majority agrees on a digest, the list holds only id 0, which stands for the whole cluster.
     pub differing: Vec<u64>,
     /// Counts of the entry's operations.
     pub operations: OperationCounts,
@@ -72,7 +72,8 @@ pub enum ReplyBody {
     Done,
 }
 
-/// A change to a lease. The store has no clock, so the node uses these changes to track the deadlines.
+/// A change to a lease. The store has no clock, so it reports these changes to the `node` crate, which tracks when each
+/// lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     /// The lease was granted.

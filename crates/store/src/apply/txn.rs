@@ -76,9 +76,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
-                // deletes that key. The server's request validation already refuses most transactions that delete and
-                // put the same key. But, as in etcd, it overlooks a deletion whose range extends to the end of the key
-                // space.
+                // deletes that key. This case is rare: request validation refuses a transaction that deletes and puts
+                // the same key, except (as in etcd) if the deleted range extends to the end of the key space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -176,9 +175,9 @@ fn reads_values(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Value as i32 && !range.count_only
 }
 
-/// Returns whether any step after the first write reads a stored value. Such a read could fail on a broken record when
-/// the transaction is already partly applied. If `answer` is false, no client waits for the reply at this member;
-/// `execute` then skips range steps, so they read nothing.
+/// Returns whether any step after the first write reads a stored value. Such a read could hit a damaged record when the
+/// transaction is already partly applied. Range steps count only if a client waits for the reply at this member
+/// (`answer`), because `execute` skips them otherwise.
 fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);
@@ -189,9 +188,9 @@ fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     })
 }
 
-/// Checks that the stored values which the steps need are readable, by reading and discarding them. A transaction
-/// cannot be rolled back, so a broken record must be found before the first write. The command can then be retried
-/// after the repair. Does nothing if no step after the first write reads a value.
+/// Reads and discards the stored values that the steps will need, to find a damaged record before the first write. A
+/// transaction cannot be rolled back, but one that has written nothing can be retried after the record is repaired.
+/// Does nothing if no step after the first write reads a value.
 pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], answer: bool) -> Result<(), Failure> {
     if !reads_late(steps, answer) {
         return Ok(());
@@ -207,8 +206,8 @@ pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], an
     Ok(())
 }
 
-/// Executes steps that have passed `check`. `answer` says whether a client waits for the reply at this member. If none
-/// does, the ranges are skipped, since they change nothing.
+/// Executes steps that have passed `check`. `answer` says whether a client waits for the reply at this member. If no
+/// client waits, the read steps (`Step::Range`) are skipped, since they change nothing.
 pub(crate) fn execute(
     core: &Arc<Core>,
     change: &mut Change<'_>,

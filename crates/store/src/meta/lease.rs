@@ -15,9 +15,11 @@ pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 pub struct Lease {
     /// The granted TTL, in seconds.
     pub ttl_s: i64,
-    /// The sequence number of the lease's grant, or of its latest renewal in the log. A `LeaseExpire` command carries
-    /// the number that the leader saw when it proposed the command, and is ignored if the number has changed since. All
-    /// leases share one sequence, so an old command cannot end a new lease that reuses the id.
+    /// A sequence number that identifies the lease's grant or its latest renewal in the Raft log.
+    ///
+    /// It guards against outdated `LeaseExpire` commands: the leader puts the number into the command, and the store
+    /// ignores the command if the number has changed since. All leases draw from one counter, so an old command cannot
+    /// end a new lease that reuses the id.
     pub renewals: u64,
     /// The keys whose newest version names the lease.
     pub keys: BTreeSet<Bytes>,
@@ -36,13 +38,11 @@ pub(crate) struct Renewal {
 #[derive(Debug, Default)]
 pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
-    /// Keys whose newest version names a lease that does not exist, grouped by lease id. An id is removed from the map
-    /// with its last key.
+    /// Keys that refer to a nonexistent lease, grouped by lease id. No set in the map is empty.
     ///
-    /// Data imported from etcd may contain such keys. If a lease with that id is granted later, `grant` attaches these
-    /// keys to it. This is needed because a member that restarts attaches every key to the lease named in its record,
-    /// and members that have not restarted must reach the same state. The map is not persisted, because loading
-    /// rebuilds it.
+    /// Data imported from etcd may contain such keys. If a lease with that id is granted later, `grant` attaches the
+    /// keys to it. Otherwise members would diverge, because a member that restarts attaches every key to the lease
+    /// named in its record. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The sequence number of the latest grant or renewal of any lease.
     count: u64,

@@ -20,11 +20,11 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// Compaction runs in steps, each with a work budget in bytes. Pruning one key uses this many bytes of that budget.
 const KEY_COST_BYTES: usize = 256;
-/// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Each step limits
-/// the number of marked records as well as the number of pruned keys, because one key may have millions of versions.
+/// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Limiting only
+/// the keys per step would not be enough, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
-/// Maximum number of queued compactions that compute a hash for HashKV. A compaction normally hashes the history before
-/// pruning it. If the queue is longer than this number, the oldest compactions skip the hash.
+/// A compaction hashes the history for HashKV before it prunes old versions. If more compactions than this are queued,
+/// only this many of the newest compute their hash, and the older ones skip it.
 const HASHES_MAX: usize = 16;
 
 /// The pending work of one compaction command.
@@ -47,12 +47,13 @@ struct Pruning {
     /// The last key that was visited; the next step continues after it.
     after: Option<Vec<u8>>,
     is_at_end: bool,
-    /// Records that were pruned from the index but are not yet marked dead.
+    /// Records that were pruned from the index but are not yet marked dead (no longer needed on disk).
     ///
-    /// The records of each key must be marked oldest first. A checkpoint lists the records that are marked dead so far,
-    /// and a restart skips them. If a key's deletion were marked before the put that precedes it, a restart could load
-    /// only the put, and the key would come back. A crash may lose this queue; the versions are then pruned again after
-    /// the restart.
+    /// The records of each key must be marked oldest first, because a restart skips the records that the last
+    /// checkpoint lists as dead. If a key's deletion were marked before the put that precedes it, a restart could load
+    /// only the put, and the key would come back.
+    ///
+    /// A crash may lose this queue. The records are then pruned again after the restart.
     dead: VecDeque<Location>,
 }
 
@@ -66,15 +67,15 @@ pub(crate) struct Compaction {
     /// Whether a defragmentation was requested and has not started yet. It starts when `jobs` is empty, so that it also
     /// frees the records that the queued compactions mark dead.
     is_thorough: bool,
-    /// Memory that pruning has removed from the key index. It is freed later in portions, because freeing gigabytes at
-    /// once can stall the machine.
+    /// Leaves that pruning has removed from the key index's tree. Their memory is freed later, a little at a time,
+    /// because freeing gigabytes at once can stall the machine.
     pub(crate) spent: Spent,
 }
 
 impl Compaction {
-    /// Creates the compaction state for a store that was just opened or installed from a snapshot. It queues the
-    /// pruning up to `compact_revision` again, because the store's checkpoint may have been written before that pruning
-    /// finished.
+    /// Creates the compaction state for a store that was just opened or installed from a snapshot. The store may have
+    /// been saved in the middle of its last compaction, so this queues a job that prunes old versions up to
+    /// `compact_revision` again.
     pub(crate) fn resume(compact_revision: i64) -> Self {
         let mut jobs = VecDeque::new();
         if compact_revision > 0 {
@@ -154,9 +155,9 @@ impl Compaction {
             self.rewrite = true;
         }
         if self.rewrite && log.rewrite_awaits_room(compresses) {
-            // The disk has too little free space for the next rewrite. A checkpoint frees space by deleting the files
-            // that earlier rewrites replaced, and compression by shrinking files. The caller runs `step` again after
-            // either has finished.
+            // The disk has too little free space to rewrite the next segments. The caller runs `step` again after the
+            // next checkpoint or compression, since both free space: a checkpoint deletes the files that earlier
+            // rewrites replaced, and compression shrinks files.
             return Ok(false);
         }
         if self.rewrite {
@@ -234,8 +235,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         &mut |key, revision, from, to| moved.push(MovedRecord { key: Bytes::copy_from_slice(key), revision, from, to }),
     )?;
 
-    // Update the index and the view (the set of segment files) under one lock, so that readers never see a location in
-    // a file that their view lacks.
+    // Update the record locations in the index and the set of segment files (`view`) under one lock. Otherwise a reader
+    // could get a location in a new file that is not in the set yet.
     let view = log.view();
     let mut orphans = Vec::new();
     {
@@ -248,8 +249,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         state.view = view;
     }
 
-    // `relocate` found no version in the index to point at these copied records. Nothing can read them, so mark them
-    // dead.
+    // The index does not refer to these copies, so nothing can read them. Mark them dead, so that their space can be
+    // reclaimed.
     for location in orphans {
         log.mark_dead(location);
     }

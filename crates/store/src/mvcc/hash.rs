@@ -24,8 +24,8 @@ use crate::storage::revlog::{Checksums, Payload, Payloads};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// A record at or below the compact revision needs a lookup in the key index before it is hashed. This is the maximum
-/// number of lookups each time the state's lock is taken.
+/// Maximum number of key index lookups before the state's lock is released. Each record at or below the compact
+/// revision needs one lookup, which decides whether the record is hashed.
 const RECORDS_PER_TURN: usize = 1_024;
 /// The hash is computed in steps, each with a work budget in bytes. Visiting one key uses this many bytes of it.
 const KEY_COST_BYTES: usize = 64;
@@ -45,9 +45,11 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// A record at or below `compact_revision` is hashed only if it is its key's current version at this revision.
-    /// Normally this is `revision`. In one special case it is `compact_revision`, to match etcd: when a compaction at
-    /// `revision` would keep no record at all, because every key has been deleted.
+    /// The revision that decides which old records (those at or below `compact_revision`) are hashed: a record is
+    /// hashed only if it is its key's current version at `reference`.
+    ///
+    /// Normally `reference` equals `revision`. To match etcd, it equals `compact_revision` if all keys are deleted and
+    /// a compaction at `revision` would keep no record.
     reference: i64,
     /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
@@ -57,11 +59,11 @@ pub(crate) struct HashRun {
     bump_marker: Option<i64>,
 }
 
-/// Finds out whether a compaction at the hashed revision would keep any record up to that revision. If it would keep
-/// none, etcd hashes a different set of records; see `HashRun::reference`.
+/// A search for any record that a compaction at the hashed revision would keep. If there is none, etcd hashes a
+/// different set of records; see `HashRun::reference`.
 ///
-/// The search looks for a key that exists at that revision or, if `deletions` is set, was deleted exactly at it. It
-/// runs in steps, because it may have to pass many deleted keys before it finds one.
+/// Such a record belongs to a key that exists at that revision. If `deletions` is set, a key that was deleted at
+/// exactly that revision also counts. The search runs in steps, because it may have to skip many deleted keys.
 struct Search {
     deletions: bool,
     /// The key at which the next step starts.
@@ -101,10 +103,11 @@ impl HashRun {
         deletions: bool,
         checksums: Checksums,
     ) -> Self {
-        // To filter the records at or below `compact_revision` as etcd does, the hash must know whether a compaction at
-        // `revision` would keep any record. A `Search` finds that out, but is unnecessary in two cases. If the store
-        // was never compacted, there is nothing to filter. And the answer is yes if a key is known to exist at
-        // `revision`, or if a restore with `--bump-revision` wrote its empty record.
+        // etcd hashes different old records if a compaction at `revision` would keep no record at all. A `Search`
+        // checks for that case, unless one of these shortcuts applies:
+        // - The store was never compacted, so there are no old records to filter.
+        // - A record is known to be kept: a key exists at `revision`, or a restore with `--bump-revision` wrote an
+        //   empty marker record.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;

@@ -1,9 +1,9 @@
 //! Serves range requests: finds, filters and sorts the keys.
 //!
-//! A long range works in turns, and releases the lock every few thousand keys. Its result is still consistent, because
-//! the index keeps the versions of the revision being read (MVCC). Compaction can overtake the range, that is, compact
-//! this revision between two turns. The range then restarts at the newest revision, or fails with `Error::Compacted` if
-//! the request named a revision.
+//! A long scan releases the store's lock every few thousand keys; the work between two releases is called a *turn*. The
+//! result is still consistent, because the index keeps the versions of the revision being read (MVCC). If that revision
+//! is compacted between two turns, the scan restarts at the newest revision, or fails with `Error::Compacted` if the
+//! request named a revision.
 
 mod items;
 
@@ -31,13 +31,14 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// Estimated memory overhead in bytes for each key in a sort by value, on top of the key's record. `in_turns` also uses
-/// this number to estimate CPU time: it charges eight times as many units of work for reading each record.
+/// Estimated memory overhead in bytes for each key in a sort by value, on top of the key's record. `in_turns` also
+/// derives a CPU estimate from it: reading one record costs `8 * VALUED_HIT_BYTES` units of work plus its length.
 const VALUED_HIT_BYTES: usize = 128;
-/// Estimated CPU cost of sorting, for each key. The unit is the time to process one byte; see [`crate::apply::cost`].
+/// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
+/// [`crate::apply::cost`]).
 const SORT_WORK: usize = 384;
-/// Maximum work (estimated CPU time) that a range request may do on a thread that also serves other requests. The unit
-/// is the time to process one byte, so this amount takes about 2 ms. A request that needs more becomes a [`LongRange`].
+/// Maximum work that a range request may do on a thread that also serves other requests: about 2 ms of CPU time. One
+/// unit of work is the time to process one byte. A request that needs more becomes a [`LongRange`].
 pub const SHORT_WORK_MAX: u64 = 8 << 20;
 
 /// The reply to a range request. Its key-values are still on disk.
@@ -51,8 +52,7 @@ pub struct RangeReply {
     pub more: bool,
     /// The key-values of the reply.
     pub items: RangeItems,
-    /// The estimated CPU time that was spent to find and sort the keys. The unit is the time to process one byte, as
-    /// for [`SHORT_WORK_MAX`].
+    /// The estimated CPU time that was spent to find and sort the keys, in units of the time to process one byte.
     pub work: u64,
 }
 
@@ -64,7 +64,7 @@ pub enum Ranged {
     Long(LongRange),
 }
 
-/// A range that takes too long for a thread that also serves other requests.
+/// A range request that needs too much CPU time to run on a thread that also serves other requests.
 pub struct LongRange {
     core: Arc<Core>,
     request: RangeRequest,
@@ -97,8 +97,8 @@ impl LongRange {
 /// The reason why a range ended without a reply.
 enum Stop {
     Failed(Error),
-    /// The request asked for the newest revision, but writes and a compaction have made that revision unreadable since
-    /// the read began. The read can start again at the new newest revision.
+    /// The request asked for the newest revision. While the read ran, newer revisions were written, and a compaction
+    /// removed the one being read. The read can be retried at the revision that is now the newest.
     Overtaken,
     /// The range needs more CPU time than the `work_max` argument of `in_turns` allows.
     Long,
@@ -181,8 +181,8 @@ impl<'a> Plan<'a> {
         } else if key_order || limit == 0 {
             limit
         } else {
-            // As in etcd, a request with a sort target but no sort order fetches `limit + 1` keys, sorts only those,
-            // and returns the first `limit`.
+            // The request names a sort target but no sort order. etcd then fetches only the first `limit + 1` keys,
+            // sorts those, and returns `limit` of them. Do the same.
             limit.saturating_add(1)
         };
 
@@ -341,8 +341,8 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
     }
 }
 
-/// Serves a range in turns of a few thousand keys, and releases the store's lock between them. Gives up with
-/// `Stop::Long` when the total work exceeds `work_max`.
+/// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
+/// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
     let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
@@ -374,8 +374,8 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
             None => plan.gather(&state, &keys, revision, &mut gathered),
         };
         if gathered.more && counting.is_none() {
-            // As in etcd, the count covers the whole range regardless of the limit, so counting restarts at the first
-            // key.
+            // The range has more keys than the request's limit. As in etcd, the reply's `count` covers them all, so go
+            // back to the first key and only count.
             counting = Some(0);
             keys = plan.keys.clone();
             continue;

@@ -35,15 +35,16 @@ impl Scrub {
         Self { core, scan: view.scan(0), installs, unchecked }
     }
 
-    /// Checks the metadata of up to `count` more segment files, and repairs it if it is damaged. The metadata is a
-    /// file's footer and, in a compressed file, the two copies of the table that locates its records (the directory). A
-    /// store that starts from its saved key index reads no footer, so without this check damage could go unnoticed for
-    /// a long time.
+    /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's footer
+    /// and, in a compressed file, both copies of the table that locates its records.
+    ///
+    /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
+    /// saved key index reads no footers.
     fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // Both kinds of error can be ignored. If a broken record prevents rebuilding the footer, the attempt has
-            // already marked the segment as possibly damaged. If an I/O call failed, the next scrub tries again.
+            // Errors can be ignored here. If a damaged record prevents the repair, `repair_derived_parts` has already
+            // marked the segment as possibly damaged. If an I/O call failed, the next scrub tries again.
             let _ = view.segment(id).map(repair_derived_parts);
         }
     }

@@ -31,9 +31,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-/// The amount of work after which a reader releases the state's lock, so that the writer can get it. One such period of
-/// holding the lock is called a *turn*. Work is estimated CPU time, and its unit is the time to process one byte (see
-/// [`crate::apply::cost`]). This amount takes about a quarter of a millisecond.
+/// Maximum work that a reader does before it releases the state's lock to let the writer in: about 0.25 ms of CPU time.
+/// One unit of work is the time to process one byte (see [`crate::apply::cost`]). The period for which a reader holds
+/// the lock is called a *turn*.
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
 /// The estimated cost of reading a record, apart from the cost of its bytes. The unit is that of [`TURN_WORK`].
@@ -54,7 +54,7 @@ pub(crate) fn read_work(version: &Version) -> u64 {
 pub(crate) struct Alarm {
     /// The member that the alarm is about; 0 stands for the whole cluster.
     pub(crate) member_id: u64,
-    /// An `AlarmType`, or [`crate::meta::quota::SHORTAGE`].
+    /// An `AlarmType`, or Quorate's own type for a store that has reached its quota, [`crate::meta::quota::SHORTAGE`].
     pub(crate) kind: i32,
 }
 
@@ -103,8 +103,8 @@ pub(crate) struct State {
     /// they connect, to refuse a peer that started with other data. See [`crate::reader::StoreReader::seed`] for its
     /// special values.
     pub(crate) seed: u64,
-    /// etcd's `snapshot restore --bump-revision` raises the revision by writing an empty record, which HashKV must
-    /// include. This field holds that record's revision, or 0 if there is none. It is at or below the compact revision.
+    /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
+    /// 0 if there is none. HashKV must include that record to match etcd. The value is at most `compact_revision`.
     pub(crate) bump_marker: i64,
     pub(crate) applied_index: u64,
     pub(crate) applied_term: u64,
@@ -117,8 +117,8 @@ pub(crate) struct Core {
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
-    /// Set when a record could not be read (for example because of a wrong checksum), and also while `quarantined` is
-    /// set. The member must then repair the record, replace its store with another member's, or stop.
+    /// Whether a record could not be read (for example because of a wrong checksum), or the whole store is untrusted
+    /// (`quarantined`). The member must then repair the record, replace its store with another member's, or stop.
     pub(crate) corrupt: AtomicBool,
     /// The error text of the first failure that set `corrupt`.
     pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
@@ -135,8 +135,8 @@ pub(crate) struct Core {
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
-    /// The auth revision shifted left by one bit, with the lowest bit set if auth is enabled. Every request reads both
-    /// values, and one atomic provides them without a lock.
+    /// The auth revision and the "auth is enabled" flag, packed as `revision << 1 | enabled`. Every request needs both
+    /// values, and this atomic provides them without a lock.
     pub(crate) auth_mark: AtomicU64,
     /// A number that changes whenever `State::limits` changes, and is 0 while there are no limits. Readers use it to
     /// notice a change without taking the state's lock.
@@ -181,17 +181,17 @@ impl Core {
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
     }
 
-    /// Gives `limits_mark` a new value, which tells readers that `state.limits` has changed. The value is the state's
-    /// digest (a running hash of all changes), because every change of the limits also changes the digest. Setting the
-    /// lowest bit keeps the value from being 0, which is reserved for "no limits".
+    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The state's digest (a
+    /// running hash of all changes) serves as that value, since it changes whenever the limits do. The value 0 means
+    /// "no limits", so `| 1` keeps a digest from being mistaken for it.
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
 
     /// Applies a change of users or roles, and publishes the result to the readers.
     pub(crate) fn change_auth(&self, auth: &mut Arc<AuthView>, operation: &Operation) -> Result<Changed, AuthError> {
-        // `Arc::make_mut` copies all users and roles if another reference to them exists. Dropping the reference in
-        // `self.auth` first avoids that copy, unless a reader holds a reference at this moment.
+        // `Arc::make_mut` copies all users and roles unless `auth` is the only reference to them. `self.auth` holds a
+        // second reference, so clear it first. A copy is then made only if a reader still holds a reference.
         let mut shared = self.auth.write();
         *shared = Arc::default();
         let bytes_before = auth.bytes_named_by(operation);
@@ -308,8 +308,8 @@ impl State {
         resume
     }
 
-    /// Operators can limit the number of keys or bytes under a prefix. For each such limit in `limits.0[first..]`,
-    /// counts the existing keys or bytes and adds them to its `used` field, which must be 0 before the call.
+    /// Computes the current usage of each limit in `limits.0[first..]` that caps the keys or bytes under a prefix. The
+    /// usage is added to the limit's `used` field, which must be 0 before the call.
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
@@ -319,16 +319,16 @@ impl State {
         }
     }
 
-    /// Returns whether a NOSPACE alarm is active, which refuses puts and lease grants.
+    /// Returns whether a NOSPACE alarm is active. The store then refuses puts and lease grants.
     pub(crate) fn is_alarmed_full(&self) -> bool {
         self.is_alarmed(AlarmType::Nospace)
     }
 
     /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
     ///
-    /// Every CORRUPT alarm that a client raised blocks changes. An alarm that the cluster raised itself blocks them
-    /// only if it has member id 0, which means that the members' digests (hashes of their state) differ and none has a
-    /// majority. If the cluster raised the alarm for a single damaged member, changes go on.
+    /// A CORRUPT alarm that a client raised always blocks changes. One that the cluster raised for a single damaged
+    /// member does not. The cluster's own alarm blocks changes only if it has member id 0, which means that no majority
+    /// of members agrees on the state's hash.
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
         let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
@@ -349,14 +349,15 @@ impl State {
         self.own_alarms.iter().copied().map(Alarm::to_proto).collect()
     }
 
-    /// Returns how many bytes of the quota the v2 tree and the leases use. They are stored outside the revision log.
+    /// Returns the bytes that count toward the quota but are stored outside the revision log: the v2 tree and the
+    /// leases.
     pub(crate) fn bytes_beside_log(&self) -> u64 {
         self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
     }
 
-    /// Returns the revision, digest and other summary values as of the last completely applied Raft log entry. The
-    /// writer releases the lock in the middle of a long entry. A reader that calls at that moment gets the values that
-    /// were saved in `entry_begun` before that entry.
+    /// Returns a summary of the state (revision, digest and more) after the last completely applied Raft log entry. The
+    /// writer may release the lock in the middle of a long entry. During such an entry, this returns the summary that
+    /// the writer saved in `entry_begun` before it began.
     pub(crate) fn boundary(&self) -> Boundary {
         self.entry_begun.unwrap_or_else(|| {
             let others = [self.leases.count(), self.leases.len() as u64, self.compact_revision as u64];

@@ -18,9 +18,9 @@ use std::slice;
 /// One operation of a chosen branch.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// The start of a transaction. `operations` is the number of operations in its chosen branch. In the flat list of
-    /// steps, these operations come after this step. If one of them is a nested transaction, its own operations come
-    /// directly after it, and do not count in `operations`.
+    /// The start of a transaction. In the flat list of steps, it is followed by the operations of its chosen branch,
+    /// and `operations` is their number. A nested transaction counts as one operation, although it may take several
+    /// steps in the list.
     Txn {
         /// Whether all its comparisons held.
         succeeded: bool,
