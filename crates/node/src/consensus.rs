@@ -39,9 +39,9 @@ use rand::rngs::StdRng;
 use repeats::Repeats;
 use std::collections::VecDeque;
 
-/// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB. Together they must fit into the
-/// 64 MiB send queue for that follower. A full queue drops its oldest messages, so a follower that is catching up would
-/// keep losing entries.
+/// Maximum number of append messages in flight to one follower. Each holds up to 1 MiB, and together they must fit into
+/// the 64 MiB send queue for that follower. If they did not fit, the queue would keep dropping its oldest messages
+/// while the follower catches up.
 const INFLIGHT_MESSAGES_MAX: usize = 40;
 /// Maximum total size of a leader's uncommitted entries, in bytes.
 const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
@@ -59,7 +59,7 @@ pub(crate) struct ConsensusStart {
     pub(crate) start: (u64, u64),
     pub(crate) entries: Vec<LogEntry>,
     pub(crate) applied: u64,
-    /// The member table as of the entry `applied`.
+    /// The member table as of the log index `applied`.
     pub(crate) members: Membership,
 }
 
@@ -142,13 +142,12 @@ pub(crate) struct Consensus {
     election: Election,
     repeats: Repeats,
     latest_ack: LatestAck,
-    /// Number of read-index requests that followers have sent to this member. `step` appends it to the id of each such
-    /// request, to make the id unique.
+    /// A counter that `step` appends to the id of each read-index request from a follower, to make the id unique.
     reads_forwarded: u64,
     id: u64,
-    /// The member table as of the entry `handed_out`. It changes together with Raft's configuration.
+    /// The member table as of the log index `handed_out`. It changes together with Raft's configuration.
     members: Membership,
-    /// Whether Raft's configuration is joint as of the entry `handed_out`.
+    /// Whether Raft's configuration is joint (a voter is being replaced), as of the log index `handed_out`.
     joint: Joint,
     /// Index of the last committed entry that was handed to the apply loop in a [`Round`].
     handed_out: u64,
@@ -218,9 +217,9 @@ impl Consensus {
         }
         let mut message = message_to_raft(message)?;
 
-        // The leader caps a heartbeat's commit index at the last entry that the receiver has acknowledged. So if that
-        // index is beyond the end of our log, this member has lost acknowledged entries. Report a fault instead of
-        // passing the heartbeat to Raft, which would panic.
+        // The leader caps a heartbeat's commit index at the last entry that the receiver has acknowledged. So a commit
+        // index beyond the end of our log means that this member has lost acknowledged entries. Report a fault instead
+        // of passing the heartbeat to Raft, which would panic.
         let raft = &self.raw.raft;
         if message.msg_type == MessageType::MsgHeartbeat
             && message.term >= raft.term
@@ -252,9 +251,8 @@ impl Consensus {
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // Report a fault only if we are the leader. A former leader can get such an acknowledgement legitimately:
-            // it sent entries before it synced them, lost them in a crash, and restarted as a follower in the same
-            // term.
+            // Report a fault only if we are the leader. On a follower, this acknowledgement can be legitimate: we may
+            // have sent the entries as the leader, crashed before we synced them, and restarted in the same term.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -262,13 +260,12 @@ impl Consensus {
             self.repeats.forget(from);
         }
 
-        // Make the context (the id) of each forwarded read-index request unique by appending a counter. `next_round`
-        // strips the counter from the reply.
+        // Make the id of a follower's read-index request unique by appending a counter. Raft calls this id the context.
+        // `next_round` strips the counter from the reply.
         //
-        // Raft confirms a request when a quorum of heartbeat replies echoes its context, and then also confirms all
-        // requests queued before it. Without the counter, a duplicate of a completed request could be confirmed by late
-        // replies to the original. Reads queued before the duplicate would then be confirmed by replies that are older
-        // than those reads, and could return stale data.
+        // This prevents stale reads if a request arrives twice. Raft confirms a request when a quorum of heartbeat
+        // replies echoes its id, and also confirms all requests queued before it. If a duplicate had the same id, late
+        // replies to the original would confirm it, along with newer reads that are queued before it.
         if message.msg_type == MessageType::MsgReadIndex {
             if !self.is_leader() {
                 return None;
@@ -346,10 +343,9 @@ impl Consensus {
         }
     }
 
-    /// Tells Raft that all entries handed to the apply loop are applied, although they are not. The node calls this
-    /// while its store is broken and applies nothing, so that this member can still campaign: Raft refuses to campaign
-    /// while a membership change is unapplied. If only this member has the newest entries, it may be the only one that
-    /// can win an election.
+    /// Lets this member campaign while its store is broken and applies nothing. Raft refuses to campaign while a
+    /// committed membership change is unapplied, so this function reports the committed entries as applied anyway. That
+    /// matters if only this member has the newest entries, because it may then be the only one that can win.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }
@@ -402,9 +398,9 @@ impl Consensus {
             if self.latest_ack.is_repeated_by(&message) {
                 continue;
             }
-            // Raft asks us to hold these messages until this round's log write is durable. Heartbeat replies and
-            // read-index requests promise nothing about the disk, so we send those two kinds at once. Linearizable
-            // reads then do not wait for an fsync.
+            // Raft asks us to hold its "persisted messages" until this round's log write is durable. But heartbeat
+            // replies and read-index requests promise nothing about the disk, so we send those two kinds at once.
+            // Linearizable reads then do not wait for an fsync.
             let is_immediate =
                 matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
             message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });

@@ -18,12 +18,13 @@ use quorate_store::meta::members::decode_change;
 use quorate_store::store::Position;
 use std::collections::BTreeSet;
 
-/// Appends membership changes to the recovered log that leave `id` as the only member. Returns the write that must be
+/// Makes `id` the only member, by appending membership changes to the recovered log. Returns the write that must be
 /// durable before the node starts, or `None` if the member is alone already. Returns an error with the reason if this
 /// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
-    // After a crash during the installation of a snapshot, the store is ahead of the log. The node would discard such a
-    // log, and the new entries with it. So restart the log at the store's position first.
+    // A crash during the installation of a snapshot can leave the store ahead of the log. `Node::new` would discard
+    // such a log, including the entries that this function appends. So first replace it with an empty log that starts
+    // at the store's applied index.
     let snapshot = (recovered.term_at(store.applied_index) != Some(store.applied_term)).then(|| SnapshotPoint {
         index: store.applied_index,
         term: store.applied_term,
@@ -34,16 +35,15 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         recovered.entries.clear();
     }
 
-    // Keep the whole log, unless an uncommitted entry removes or replaces this member. In that case drop that entry and
-    // all later ones. The whole log is marked as committed below, so the entry would remove the only member that is
-    // left.
+    // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. This function ends
+    // by marking the whole log as committed, so the entry would otherwise remove the only surviving member.
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
     recovered.entries.truncate(end.unwrap_or(usize::MAX));
     let last = recovered.start.index + recovered.entries.len() as u64;
 
-    // Collect every id that is or may have become a member. Extra ids do no harm, because the removal of a non-member
-    // is refused when it is applied.
+    // Find the members to remove: every id in the store's membership or in an unapplied membership change. Some may not
+    // be members. That does no harm, because the removal of a non-member has no effect.
     let mut others: BTreeSet<u64> = store.members.iter().map(|member| member.id).collect();
     let conf_state = &store.conf_state;
     let mut is_voter = conf_state.voters.contains(&id);
@@ -77,8 +77,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     // Build the entries: end the joint configuration if there is one, promote this member if it is a learner, and
     // remove all other members.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // The log may already have an entry that ends the joint configuration, because the loop that sets `is_joint`
-    // ignores such entries. A second such entry does no harm: it has no effect when it is applied.
+    // `is_joint` stays set even if an unapplied entry already ends the joint configuration. The log then gets a second
+    // such entry, which has no effect.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));

@@ -53,8 +53,8 @@ pub struct Node {
     ticks: u64,
     /// The time at which the newest input was handled, on this member's steady clock, ms.
     now_ms: u64,
-    /// The term in which this process started. Commands that followers forwarded to this member in that term or an
-    /// earlier one are dropped. They may be duplicates of commands that it proposed before it restarted.
+    /// The term in which this process started. The node drops commands that a follower forwarded in that term or an
+    /// earlier one, because it may have proposed them already before the restart.
     start_term: u64,
     role: Role,
     last_leader: u64,
@@ -78,8 +78,8 @@ pub struct Node {
     commit_at_tick: u64,
     /// Raft's current term, vote and commit index. They may not be durable yet.
     hard_state: HardState,
-    /// Committed entries that are not passed to the store yet. A membership change waits here until a commit index that
-    /// includes it is on this member's disk. Later entries queue behind it. [`Self::hand_out`] explains why.
+    /// Committed entries that are not passed to the store yet. A membership change waits here until this member's disk
+    /// records that the change is committed; [`Self::hand_out`] explains why. Later entries queue behind it.
     applies_held: VecDeque<HeldEntries>,
     /// The Raft snapshot that the store is installing.
     installing: Option<SnapshotPoint>,
@@ -88,9 +88,8 @@ pub struct Node {
     batches_unpersisted: VecDeque<u64>,
     /// The newest batch of commands that this leader has appended to the log.
     newest_batch: Batch,
-    /// The commit index at which this leader became the cluster's only member, or `None` if it is not alone. Clients
-    /// may have seen entries up to this index through the removed members, so linearizable reads must include those
-    /// entries; see [`Self::observe_others`].
+    /// The commit index at which this leader became the cluster's only member, or `None` if it is not alone. Once the
+    /// store has applied this index, linearizable reads need no read-index round; see [`Self::observe_others`].
     alone_since: Option<u64>,
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
@@ -149,8 +148,8 @@ struct Snapshots {
     building: bool,
     /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
     pins: BTreeMap<u64, Pin>,
-    /// The commit index at the last tick. A follower that has reached it counts as caught up, and is removed from
-    /// `pins`.
+    /// The commit index at the last tick. A follower whose log reaches this index has caught up after its snapshot, so
+    /// it is removed from `pins`.
     committed: u64,
     /// The newest snapshot that was built.
     built: Option<BuiltSnapshot>,
@@ -391,10 +390,9 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // While the published status has `is_newest` set, client threads serve linearizable reads without a
-            // read-index round. That is safe only while the cluster has no other member. If a member has just been
-            // added, the flag must be cleared before any message lets that member answer clients. So if the old status
-            // had the flag, publish the new status before all other effects.
+            // If the old status had `is_newest` set, publish the new status before all other effects. The flag means
+            // that the cluster has no other member, so client threads serve linearizable reads without a read-index
+            // round. If a member has just been added, they must stop that before this node sends it any message.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -446,8 +444,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // A follower stops forwarding commands when the leader rejects some, and resumes here, at the next tick. Then
-        // fail the commands and reads that have waited too long.
+        // Resume forwarding commands to the leader, in case a rejection by the leader has paused that. Then fail the
+        // commands and reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
@@ -489,10 +487,10 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // This member stepped down because it heard from no quorum for an election timeout. Clients could not
-                // renew leases during that time either. `led_ms` is the last time at which renewals were possible, so
-                // move it back by that timeout. Once there is a leader again, `note_leader` or `recover_leases` extends
-                // all leases by the time since `led_ms`.
+                // This leader stepped down because it heard from no quorum for an election timeout. Clients could not
+                // renew leases during that time, so move `led_ms`, the last time at which they could, back by that
+                // timeout. Once there is a leader again, all leases are extended by the time since `led_ms` (see
+                // `note_leader` and `recover_leases`).
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -558,8 +556,8 @@ impl Node {
                 }
                 return;
             }
-            // Raft ignores a pre-vote request while it has recently heard from a leader. Keep a copy, so that `lose` or
-            // `tick_consensus` can answer it if the leader turns out to be gone.
+            // Raft ignores a pre-vote request if it has recently heard from a leader. Save a copy, so that the
+            // `failover` module can answer the request if the leader turns out to be gone.
             MessageClass::PreVote if self.consensus.leader() != 0 && self.consensus.leader() != from => {
                 self.failover.pre_vote = Some(PreVoteRequest { tick: self.ticks, from, message: message.clone() });
             }

@@ -5,8 +5,7 @@
 use crate::api::{CommittedEntry, Payload};
 use std::collections::VecDeque;
 
-/// Maximum total size of the entries that wait for a replacement store, in bytes. The entries are not copies: they
-/// share their buffers with the log in memory.
+/// Maximum total size of the committed entries that are held while a corrupt store waits to be replaced, in bytes.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
 /// The held entries, in log order.
@@ -34,7 +33,7 @@ impl WaitingEntries {
         if self.bytes > HELD_BYTES_MAX { Err(TooMany) } else { Ok(()) }
     }
 
-    /// Returns the entries after `index`, which is the last entry that the replacement store contains.
+    /// Returns the held entries that the replacement store must still apply. It has applied the log up to `index`.
     pub(super) fn release(self, index: u64) -> impl Iterator<Item = CommittedEntry> {
         self.entries.into_iter().filter(move |entry| entry.index > index)
     }

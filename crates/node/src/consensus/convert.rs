@@ -92,8 +92,8 @@ pub(crate) fn entry_to_raft(entry: &LogEntry) -> Option<Entry> {
     Some(Entry { entry_type, term, index, data, context, ..Default::default() })
 }
 
-/// Returns whether `entries` (pairs of index and term) follow `index` and `log_term` with consecutive indexes and terms
-/// that never decrease.
+/// Returns whether `entries` (pairs of index and term) continue a log that ends at `index` and `log_term`. The indexes
+/// must be consecutive, and the terms must not decrease.
 fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (u64, u64)> + 'a) -> bool {
     let mut previous = (index, log_term);
     for (index, term) in entries {
@@ -107,10 +107,9 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
 
 /// Converts a Raft message to ours and pushes it to `out`. A large append is split into several messages.
 ///
-/// An append is dropped if its first entry is not at `index + 1`. Raft's batching can produce such an append: it queues
-/// an empty append, then corrects the follower's next index, and adds entries from the new position to the queued
-/// message without updating `index`. A follower that accepted it would acknowledge entries that it lacks. Dropping is
-/// safe, because Raft tolerates lost messages.
+/// An append is dropped if its first entry is not at `message.index + 1`, because a follower that accepted it would
+/// acknowledge entries that it lacks. Raft's batching can produce such an append, when it adds entries to a queued
+/// empty append without updating `message.index`. Dropping is safe, because Raft tolerates lost messages.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
     let mut converted = RaftMessage {

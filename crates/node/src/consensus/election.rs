@@ -23,14 +23,14 @@ pub(super) struct Election {
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
-    /// The candidates to which this member has yielded since it last knew a leader. To yield means to postpone its own
-    /// campaign after granting a pre-vote (see `yield_to`). It yields to each candidate only once per term, so that a
-    /// candidate that cannot win does not delay the election for long.
+    /// The candidates for which this member has postponed its own campaign since it last knew a leader (see
+    /// `yield_to`). The member postpones only once per candidate and term, so that a candidate that cannot win does not
+    /// delay the election for long.
     yielded_to: Vec<Yielded>,
 }
 
-/// A random number of ticks that a candidate adds to its election timeout. It draws a new number whenever its role
-/// (pre-candidate or candidate) or its term differs from the one stored here.
+/// A random number of ticks that a candidate adds to its election timeout. `role` and `term` record when the number was
+/// drawn. The candidate draws a new one when either of them changes.
 struct Jitter {
     role: StateRole,
     term: u64,
@@ -41,7 +41,7 @@ struct Jitter {
 #[derive(PartialEq)]
 struct Yielded {
     rival: u64,
-    /// This member's term when it yielded.
+    /// This member's term when it postponed its campaign.
     term: u64,
 }
 
@@ -116,8 +116,9 @@ impl Consensus {
         }
     }
 
-    /// Returns whether this follower's leader will have been silent for a full election timeout at the next tick. Until
-    /// then the follower refuses to vote. Raft calls that period the leader lease; it is unrelated to clients' leases.
+    /// Returns whether the leader lease ends by the next tick. The leader lease is Raft's name for the election timeout
+    /// that follows the leader's last message. During this time a follower refuses to vote. It is unrelated to clients'
+    /// leases.
     pub(crate) fn is_leader_lease_ending(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()
@@ -155,9 +156,9 @@ impl Consensus {
         }
     }
 
-    /// Postpones this member's own campaign after it has granted `rival` a pre-vote, by restarting the election timer.
-    /// If this member is asking for pre-votes too, it postpones only if the rival has a lower id or a more up-to-date
-    /// log. `rival_log` is the term and the index of the rival's last entry.
+    /// Postpones this member's own campaign, so that `rival`, which it has just granted a pre-vote, has time to win. If
+    /// this member is asking for pre-votes too, it gives way only to a rival with a lower id or a more up-to-date log.
+    /// `rival_log` is the term and the index of the rival's last entry.
     fn yield_to(&mut self, rival: u64, rival_log: (u64, u64)) {
         let raft = &mut self.raw.raft;
         let is_rival_first = rival < self.id || rival_log > (raft.raft_log.last_term(), raft.raft_log.last_index());

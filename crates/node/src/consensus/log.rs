@@ -94,8 +94,8 @@ impl MemoryLog {
         }
     }
 
-    /// Drops the oldest applied entries until the remaining applied entries take at most `bytes_max`. Never drops an
-    /// entry after the index `keep_after`.
+    /// Drops the oldest applied entries until the remaining applied entries take at most `bytes_max`. Entries with an
+    /// index above `keep_after` are kept even if they exceed that size.
     pub(crate) fn trim(&mut self, bytes_max: usize, keep_after: u64) {
         while self.applied_bytes > bytes_max && self.start_index < self.applied && self.start_index < keep_after {
             let Some(entry) = self.entries.pop_front() else { break };

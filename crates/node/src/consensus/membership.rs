@@ -52,9 +52,9 @@ impl Joint {
 }
 
 impl Consensus {
-    /// Appends a membership change. Returns `false` and does nothing if this member does not lead or another change is
-    /// in progress. Several steps take effect together through a joint configuration. `context` is the encoded command
-    /// that requested the change.
+    /// Appends a membership change to the log. Returns `false` and does nothing if this member does not lead or another
+    /// change is in progress. If `steps` has more than one item, the change uses joint consensus, so that all steps
+    /// take effect together. `context` is the encoded command that requested the change.
     pub(crate) fn propose_change(&mut self, steps: Vec<MembersStep>, context: Bytes) -> bool {
         let transition = if steps.len() > 1 { UNTIL_LEFT } else { SINGLE_STEP };
         self.can_change_members()
@@ -105,8 +105,7 @@ impl Consensus {
                 if wanted.action() == Action::Update {
                     return Ok(self.raw.raft.prs().conf().to_conf_state());
                 }
-                // `check` has ruled out all other errors, so Raft can refuse the change only because it leaves no
-                // voter.
+                // The change has passed `check`, so Raft can refuse it for only one reason: no voter would be left.
                 self.raw.apply_conf_change(&steps).map_err(|_| Error::NotEnoughStartedMembers)
             }),
             None => match self.raw.apply_conf_change(&steps) {

@@ -29,8 +29,8 @@ struct Sent {
 pub(super) struct Repeats(BTreeMap<u64, Sent>);
 
 impl Repeats {
-    /// Returns whether an append may be sent. After a large append is sent, repetitions of it are refused for a pause.
-    /// The first pause lasts `pause_ticks`, and each further one twice as long, up to 16 times `pause_ticks`.
+    /// Returns whether an append may be sent. After a large append is sent, the same append is refused for
+    /// `pause_ticks`. This pause doubles each time the append is sent again, up to 16 times `pause_ticks`.
     pub(super) fn allows(&mut self, append: &RaftMessage, pause_ticks: usize) -> bool {
         if append.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= SMALL_BYTES_MAX {
             return true;
@@ -52,8 +52,8 @@ impl Repeats {
         }
     }
 
-    /// Lets the next large append to `peer` go out at once. Called when the peer rejects an append or is unreachable,
-    /// because the earlier copy is then no longer in flight.
+    /// Forgets the last large append to `peer`, so that it may be resent at once. Called when the peer rejects an
+    /// append or is unreachable, because the append is then no longer in flight.
     pub(super) fn forget(&mut self, peer: u64) {
         self.0.remove(&peer);
     }

@@ -20,8 +20,8 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// The sequence number that the store gave to the lease's grant, or to its latest renewal that went through the
-    /// log. Despite the name, it is not a count. See [`quorate_store::meta::lease::Lease::renewals`].
+    /// Identifies the lease's grant, or its latest renewal that went through the Raft log. The store numbers these
+    /// events in one sequence for all leases; see [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the newest change of this deadline, and its key in `Order::by_sequence`. Only a leader
     /// uses it, to find the deadlines that a follower lacks.
@@ -53,8 +53,8 @@ struct Order {
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     ahead: BTreeMap<i64, Ahead>,
-    /// The store numbers all grants and renewals in the log in one sequence (`Lease::renewals`). This is the highest
-    /// number that the local store has applied.
+    /// The sequence number of the newest lease grant or renewal that the local store has applied (see
+    /// `Lease::renewals`).
     renewals_applied: u64,
     order: Option<Order>,
 }
@@ -169,8 +169,8 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Stores a deadline that the leader sent. It may replace a later local deadline. That cannot undo a renewal,
-    /// because the leader's deadline includes every renewal that was acknowledged to a client.
+    /// Stores a deadline that the leader sent, even if that shortens the lease on this member. No renewal is lost that
+    /// way, because the leader's deadline includes every renewal that was acknowledged to a client.
     pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
@@ -179,15 +179,15 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // The leader computed this deadline before a grant, renewal or end of the lease that the local store has
-            // already applied. The deadline may be outdated, so it may extend the lease but must not shorten it.
+            // After the leader computed this deadline, the lease ended, or was renewed through the log, or was granted
+            // again. The deadline may be outdated, so it may extend the lease but must not shorten it.
             self.extend(now_ms, id, remaining_ms);
         }
     }
 
-    /// Prunes `ahead`, the deadlines that the leader sent for grants that the local store had not applied yet. Drops
-    /// those that have passed, and those whose grant has been applied since. Otherwise `ahead` would grow without bound
-    /// while the store hangs.
+    /// Prunes `ahead`, which holds deadlines that arrived from the leader before the local store applied the lease's
+    /// grant. Drops a deadline once it has passed or the store has applied the grant. Otherwise the map would grow
+    /// without bound while the store hangs.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }
@@ -261,8 +261,8 @@ impl LeaseClocks {
         (deadlines, changed.next().map_or(order.sequence, |(left_out, _)| left_out - 1))
     }
 
-    /// Takes one lease whose deadline has passed out of the leader's expiry queue. Returns its id and its `renewals`
-    /// number, which the `LeaseExpire` command must carry. The lease re-enters the queue when its deadline is next set.
+    /// Removes one overdue lease from the leader's expiry queue. Returns its `id` and `renewals`, which the
+    /// `LeaseExpire` command needs. The lease re-enters the queue if it gets a new deadline.
     pub(super) fn take_due(&mut self, now_ms: u64) -> Option<(i64, u64)> {
         let by_deadline = &mut self.order.as_mut()?.by_deadline;
         let &(_, id) =

@@ -17,12 +17,11 @@ pub(crate) struct LeaseCopy {
     term: u64,
     /// The sequence number up to which all updates have been applied.
     received: u64,
-    /// The sequence number at which this follower last had all of the leader's deadlines: that of the newest update
-    /// with `more` unset. While the follower works through a backlog of updates, `received` advances and this number
-    /// does not.
+    /// The value of `received` when this follower last had all of the leader's deadlines. It lags behind `received`
+    /// during a backlog, that is, while the leader's updates have the `more` flag set.
     complete: u64,
-    /// The start time of this process, or `None` once a leader has sent it all deadlines. Until then, this member may
-    /// lack renewals that it acknowledged before its restart, because deadlines are kept only in memory.
+    /// The time at which this process started, or `None` once a leader has sent it all deadlines. Deadlines are kept
+    /// only in memory, so while this is set, the member may lack renewals that it acknowledged before a restart.
     uninformed_since_ms: Option<u64>,
 }
 
@@ -56,9 +55,9 @@ impl LeaseCopy {
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Applies a deadline update from the leader of the current term, unless it is out of sequence, and returns the
-    /// acknowledgement. Ignores the update and returns `None` if it is meant for an earlier copy of the deadlines
-    /// (another `name`), such as the one that this member had before a restart.
+    /// Applies a deadline update from the current leader and returns the acknowledgement. An update that is out of
+    /// sequence is answered but not applied. Returns `None` if the update is not addressed to this copy's `name`, for
+    /// example because it was sent before this member restarted.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,

@@ -59,14 +59,14 @@ pub(crate) struct LeaseLeader {
     streams: BTreeMap<u64, Stream>,
     /// Requests that wait for the next call of [`Self::serve`].
     arrived: Vec<(Asker, LeaseRequest)>,
-    /// Requests that wait for the store to apply a grant, revocation or expiry of their lease. This queue's length is
-    /// limited separately from `arrived`, so that they cannot crowd out requests for other leases.
+    /// Requests that wait for the store to apply a grant, revocation or expiry of their lease. They do not count
+    /// towards the length limit of `arrived`, so that they cannot crowd out requests for other leases.
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The sequence number up to which deadline changes may have been acknowledged to clients. A follower that has all
-    /// changes up to it has every acknowledged renewal, including those of earlier terms. It starts at the newest
-    /// sequence number when this leader begins to serve, and advances with each reply that is sent.
+    /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client, in this
+    /// term or an earlier one. It starts at the newest sequence number when this leader begins to serve, and advances
+    /// with each reply to a client.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -158,8 +158,8 @@ impl LeaseLeader {
         }
     }
 
-    /// Queues lease requests until `max` requests wait to be served or confirmed, and drops the rest. The sender
-    /// retries the dropped requests.
+    /// Queues lease requests. At most `max` requests may be waiting to be served or for a quorum's confirmation.
+    /// Further requests are dropped, and their sender retries them.
     pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
         let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
         self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
@@ -213,9 +213,9 @@ impl LeaseLeader {
             // because no client knows its outcome yet, so the request can be ordered before it.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
-            // A committed `LeaseExpire` command makes the request wait, like a revocation. A renewal must also wait for
-            // an uncommitted one. Otherwise the command could end the lease after the client was told that it is
-            // renewed.
+            // The request also waits if a `LeaseExpire` command for this lease is committed but not applied. A renewal
+            // waits even if that command is only proposed. Otherwise the command could end the lease after the client
+            // was told that it is renewed.
             let is_expiring = self.expiring.contains(&id) && (renews || self.expiring_index <= commit);
             if is_changed || is_expiring {
                 if self.blocked.len() < max {
@@ -267,7 +267,7 @@ impl LeaseLeader {
         replies
     }
 
-    /// Returns whether a quorum of the current voters has every acknowledged renewal.
+    /// Returns whether a quorum of the current voters holds every renewal that was acknowledged to a client.
     pub(crate) fn is_replicated(&self, is_quorum: impl Fn(&mut dyn Iterator<Item = u64>) -> bool) -> bool {
         self.is_serving() && (self.promised == 0 || is_quorum(&mut self.holders(self.promised)))
     }

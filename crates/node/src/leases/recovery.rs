@@ -33,8 +33,8 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Starts to collect the lease deadlines of `other_voters`. The leader already has its own deadlines, so its id
-    /// starts in `done`.
+    /// Starts to collect the lease deadlines of `other_voters`. The leader already has its own deadlines, so `own_id`
+    /// counts as done from the start.
     pub(super) fn new(own_id: u64, other_voters: Vec<u64>) -> Self {
         Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
     }

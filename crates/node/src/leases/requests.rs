@@ -18,8 +18,8 @@ struct Open {
 pub(crate) struct LeaseCallers {
     open: BTreeMap<u64, Open>,
     has_unsent: bool,
-    /// No unsent request has a ticket (its key in `open`) below this number. `take_unsent` starts here instead of
-    /// scanning all open requests.
+    /// The key in `open` at which `take_unsent` starts to search, so that it need not scan the whole map. All requests
+    /// with lower keys have been sent.
     first_unsent: u64,
 }
 
@@ -64,7 +64,7 @@ impl LeaseCallers {
         self.open.remove(&ticket).is_some()
     }
 
-    /// Closes the requests that came at `before_ms` or earlier, and returns their tickets.
+    /// Removes the requests that have timed out, that is, were queued at `before_ms` or earlier. Returns their tickets.
     pub(crate) fn take_expired(&mut self, before_ms: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         self.open.retain(|&ticket, open| {

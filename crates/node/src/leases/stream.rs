@@ -16,14 +16,14 @@ pub(super) struct Stream {
     /// The id of the follower's copy of the deadlines. Updates and acknowledgements carry it, so that messages for an
     /// earlier copy, such as the one before a restart, are ignored.
     pub(super) copy: u64,
-    /// Number of times that the leader has rewound this stream to resend lost updates. Each update carries this number,
-    /// and its acknowledgement echoes it. Several acknowledgements may report the same loss. The leader rewinds for the
-    /// first one, and does not rewind for the others because their number is then outdated.
+    /// Number of times that the leader has rewound this stream to resend lost updates. Updates carry this number, and
+    /// acknowledgements echo it. The leader ignores a reported loss with an older number, so that it rewinds only once
+    /// even if several acknowledgements report the same loss.
     attempt: u64,
     sent: u64,
     received: u64,
-    /// The sequence number at which the follower was last fully up to date: it holds each deadline that the leader had
-    /// at that point, or a later one. Unlike `received`, it stays put while the follower catches up.
+    /// The value of `received` when the follower last had all of the leader's deadlines. It lags behind `received`
+    /// while the follower works through a backlog of updates.
     pub(super) complete: u64,
     /// Whether the follower is catching up on a backlog of changes. If so, the next update is sent as soon as possible.
     /// Otherwise changes gather until the next tick, unless a reply to a client waits for them.
@@ -36,9 +36,9 @@ impl Stream {
         Self { copy, is_behind: true, ..Self::default() }
     }
 
-    /// Returns the next deadline update for this follower, if one is due. Changes are normally sent once per tick, but
-    /// those up to the sequence number `awaited` are sent at once. A reply to a client is waiting for a quorum to
-    /// acknowledge them.
+    /// Returns the next deadline update for this follower, if one is due. Changes are normally sent once per tick.
+    /// Those up to the sequence number `awaited` are sent at once, because a reply to a client waits until a quorum has
+    /// them.
     pub(super) fn next(
         &mut self,
         now_ms: u64,
@@ -53,9 +53,9 @@ impl Stream {
         let (deadlines, through) = if is_wanted && after - self.received < WINDOW {
             clocks.changed_after(now_ms, after)
         } else if is_tick && self.complete < after {
-            // The follower has not acknowledged everything that was sent. Send an empty update to make it answer again.
-            // If an update was lost, the answer reports the gap. If only an acknowledgement was lost, the answer
-            // replaces it.
+            // The follower has not acknowledged everything that was sent, so an update or an acknowledgement may be
+            // lost. Send an empty update. The follower answers it with a new acknowledgement, which also reports any
+            // missing update.
             (Vec::new(), after)
         } else {
             return None;
