@@ -91,9 +91,9 @@ impl Authorized {
     pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
         if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
-            // This is the connection's first call that accesses data. The statistics of a connection learn its user
-            // when `count` is called, normally at the end of a call. A call may take long, so call `count` now with
-            // zero traffic. Operators then see the user at once.
+            // This is the connection's first call that accesses data. Record its user in the connection's statistics
+            // now, by calling `count` with zero traffic. Otherwise operators would see the user only when the call
+            // ends, which can take long.
             client.uses_data.store(true, Relaxed);
             client.count(self.request.user(), &Counts::default());
         }
@@ -126,9 +126,9 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // Collect in `ahead` the rate limits that the call must wait for. A successful `try_pass` counts the call
-        // against that limit's rate. So once one limit delays the call, add the remaining limits without trying them:
-        // the call would use up their rate while it is still waiting.
+        // Collect in `ahead` the rate limits that the call must wait for. After the first such limit, add the rest
+        // without calling `try_pass`. A successful `try_pass` would charge the call to that limit now, although the
+        // call runs only later.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -212,9 +212,8 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // `current` rebuilds this member's cached state of the limits (`throttles`) if the limits have changed.
-            // Client calls skip `current` while there are no limits. Without this line, the state of the last removed
-            // limit would stay in memory.
+            // Call `current` for its side effect: it drops the throttles of limits that were removed. Requests do that
+            // too, but only while some limit exists, so the throttle of the last limit would stay in memory.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
@@ -234,9 +233,11 @@ impl Gate {
         }
     }
 
-    /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
-    /// they began before the block. A connection that was opened after the last change of the limits is newer than the
-    /// block, so it has no such calls. It stays open, so that its client gets the error that explains the block.
+    /// Closes the connections of clients that the operator has blocked, to end the watches and waiting calls that they
+    /// began before the block.
+    ///
+    /// A connection stays open if it was opened after the last change of the limits. Its calls are refused from the
+    /// start, and its client should receive the error that explains the block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {

@@ -170,9 +170,9 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
     }
 }
 
-/// Adds to `keys` the keys that a transaction compares, and the keys of the branches that ran. `branches` yields for
-/// each (nested) transaction whether its comparisons held. If the call failed, `branches` is empty, and the keys of
-/// both branches are added.
+/// Adds to `keys` the keys that a transaction compares, and the keys of the branches that ran. `branches` yields one
+/// value for this transaction and for each nested one that ran: true if its comparisons succeeded. If the call ended
+/// with an error, `branches` is empty, and the keys of both branches are added.
 fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Iterator<Item = bool>) {
     let operations = match branches.next() {
         Some(true) => txn.success,

@@ -14,8 +14,8 @@ use quorate_proto::method::Access;
 use quorate_store::auth::{Act, AuthError};
 use std::sync::Arc;
 
-/// The estimated CPU cost of checking the permissions for one lease. The thread's scheduler (`turns`) counts work in
-/// bytes of a reply, so the check takes about as long as encoding this many bytes.
+/// The estimated CPU cost of checking the permissions for one lease. The unit is that of the thread's scheduler
+/// (`turns`): the time to encode one byte of a reply.
 const LEASE_WORK: u64 = 128;
 
 /// How up to date the users and roles must be when a request is authorized.
@@ -60,8 +60,10 @@ impl Request {
         }
     }
 
-    /// The synchronous fast path of [`Self::authorize`], which saves the most frequent calls from creating a future.
-    /// Returns `None` if authentication is on or a read barrier is needed. The caller must then use `authorize`.
+    /// The synchronous fast path of [`Self::authorize`]. It avoids creating a future in the common case.
+    ///
+    /// Returns `None` if authentication is on, or if this member must first catch up with the leader. The caller must
+    /// then use `authorize`.
     pub(crate) fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
         let handle = &self.gate.handle;
         let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();

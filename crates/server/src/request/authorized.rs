@@ -100,7 +100,8 @@ impl Authorized {
         self.gate().header(revision)
     }
 
-    /// Returns whether the client was identified. That is false if authentication was off or the method is public.
+    /// Returns whether authorization looked at the client's credentials, even if it found none. It does not look while
+    /// authentication is off, or if the method is public.
     pub(crate) fn is_identified(&self) -> bool {
         !matches!(self.who, Principal::Unidentified)
     }
@@ -114,9 +115,9 @@ impl Authorized {
         Ok(self.reader().authorize(self.who.caller(self.reader()).as_ref(), act)?)
     }
 
-    /// Checks a watcher's permission like [`Self::check`], but accepts credentials that are older than the latest
-    /// change of their user. So a watcher survives a change of the password, but ends if its user is deleted or loses
-    /// the permission.
+    /// Checks a watcher's permission like [`Self::check`], but accepts the credentials even if the user's account has
+    /// changed since they were issued. So a watcher survives a change of the password, but ends if its user is deleted
+    /// or loses the permission.
     pub(crate) fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
         let caller = self.who.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
         Ok(self.reader().authorize(caller.as_ref(), act)?)

@@ -19,8 +19,8 @@ type Tag = (u64, u64);
 struct State {
     /// The part of the capacity that no permit holds.
     free: u64,
-    /// The virtual time: a clock that counts capacity served per connection instead of seconds. When a request
-    /// finishes, the clock advances by the request's amount divided by the number of entries in `connections`.
+    /// The virtual time of weighted fair queueing. It measures how much capacity each active connection has been served
+    /// on average: when a request finishes, it grows by the request's amount divided by `connections.len()`.
     now: u64,
     /// Serial number of the latest request.
     serial: u64,

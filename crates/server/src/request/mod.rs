@@ -1,4 +1,4 @@
-//! The request layer. Every request passes through it on its way to the member, whatever its protocol (its [`ClientProtocol`]).
+//! The request layer. Every request passes through it on its way to the member, whatever its [`ClientProtocol`].
 //!
 //! ```text
 //! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
@@ -64,9 +64,9 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum total work of the costly writes in flight. A write is costly if its cost depends on the stored data, and its
-/// work is the store's estimate of the CPU time to apply it. The total exceeds `WORK_MAX`, the limit for one write, so
-/// that light writes can proceed beside the heaviest one.
+/// Capacity of `Gate::costly_writes`: the maximum total work (estimated CPU time to apply) of the writes in flight
+/// whose cost depends on the stored data. It is larger than `WORK_MAX`, the limit for a single write, so that light
+/// writes can proceed while a write of maximum work is in flight.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -169,8 +169,8 @@ impl Gate {
         self.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// Returns the maximum nesting depth of a transaction. Each nested transaction uses up at least one operation of
-    /// `--max-txn-ops`, so the depth is at most that limit plus the outermost level.
+    /// Returns the maximum nesting depth of a transaction, which is `--max-txn-ops` plus one for the outermost level. A
+    /// deeper transaction would exceed that flag anyway, because each nested transaction counts as an operation.
     pub(crate) fn txn_levels_max(&self) -> usize {
         self.limits().txn_operations_max.saturating_add(1)
     }

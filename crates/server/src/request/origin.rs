@@ -1,5 +1,5 @@
-//! The origin of a request, and the accounting of its messages' memory. Both members and the gRPC proxy use this
-//! module.
+//! Describes where a request comes from, and accounts for the memory of its messages. The gRPC proxy uses this module,
+//! too.
 
 use bytes::Bytes;
 use http_body::Body;
@@ -12,8 +12,8 @@ use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
-/// Maximum number of copies that a handler outside the KV service makes of a request's strings. For example, a lock's
-/// name is copied into keys, ranges and transactions.
+/// The memory estimate for a request assumes that its handler copies the request's strings this many times. For
+/// example, a lock's name is copied into keys, ranges and transactions. The KV service is assumed to make no copies.
 const COPIES: usize = 8;
 /// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such
 /// messages together use little memory.

@@ -188,8 +188,8 @@ impl Drop for Record {
 }
 
 impl Request {
-    /// Classifies an error for the audit log: the call was refused, or its outcome is unknown because it may still have
-    /// taken effect. If the call failed before its user was identified, this also identifies the user.
+    /// Classifies a failed call for the audit log: `Unknown` if the call may have taken effect despite the error, and
+    /// `Refused` otherwise. Also identifies the call's user, if the call failed before that was done.
     #[cold]
     fn failure<'a>(&self, status: &'a Status) -> Audited<'a> {
         self.identify_late();

@@ -106,8 +106,8 @@ fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
-    // `rest` is the call's duration minus the three measured stages, or `None` if a stage is unknown. It is mostly the
-    // time between applying the command and the handler receiving the result.
+    // `rest` is the part of the call's duration that `queue`, `log` and `apply` do not cover, or `None` if one of them
+    // is unknown. It is mostly the time that the result needs to get from the apply loop to the handler.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
     let lag = gate.handle.commit_index().saturating_sub(gate.handle.reader().applied_index());
 
@@ -158,8 +158,8 @@ struct Description {
     content: String,
 }
 
-/// Decodes a request and describes it for the log. Decoding enforces `txn_levels_max`, the limit on nested
-/// transactions, again: a request that was refused as too deeply nested can still arrive here if its call was slow.
+/// Decodes a request and describes it for the log. Refused requests are logged, too, so this one may contain
+/// transactions that are nested too deeply. Decoding therefore fails beyond `txn_levels_max` levels.
 fn describe(method: Method, request: &Bytes, txn_levels_max: usize) -> Description {
     let mut content = String::new();
     let count = match method {

@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// A write up to this size does not queue behind writes that wait for space, if it fits below the quota at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
-/// The bytes below the storage quota that this member's writes in flight have reserved.
+/// Tracks how much of the storage quota is reserved for this member's writes in flight.
 #[derive(Default)]
 pub(super) struct Space {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
@@ -79,8 +79,9 @@ impl Space {
     }
 
     /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
-    /// `is_upkeep` returns whether the write leaves the store's size about the same, as a heartbeat does. Such a write
-    /// may exceed the quota by a fixed margin (`Quota::with_reserve`).
+    ///
+    /// `is_upkeep` returns whether this is a small write that applications need even when the store is full, such as
+    /// the update of a heartbeat key. Such a write may exceed the quota by a fixed margin (`Quota::with_reserve`).
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
@@ -161,9 +162,10 @@ impl Space {
     }
 }
 
-/// Returns whether the store may grow by `bytes`. A member raises a `SHORTAGE` alarm when its store reaches the quota.
-/// Another member's alarm forbids growth until it is cleared. This member's own alarm forbids growth only while its
-/// store is still close to the quota.
+/// Returns whether the store may grow by `bytes`: they must fit into the quota, and no `SHORTAGE` alarm may forbid it.
+///
+/// A member raises that alarm when its store reaches the quota. Another member's alarm forbids growth until it is
+/// cleared. This member's own alarm forbids growth only while its store is still close to the quota.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();

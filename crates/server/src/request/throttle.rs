@@ -1,8 +1,9 @@
-//! Enforces the operator's rate limits and blocks (bans of a user or an address) at this member. The store replicates their definitions.
+//! Enforces the operator's rate limits and blocks (bans of a user or an address) at this member. The store replicates
+//! their definitions.
 //!
-//! Calls above a rate limit are delayed and not refused, because etcd's clients would not retry them. Waiting calls are
-//! served fairly across connections, so a client with few calls waits little even if another client floods the same
-//! limit. A call that is cancelled while it waits does not count against the rate.
+//! Calls above a rate limit are delayed instead of refused, because etcd's clients would not retry a refused call.
+//! Waiting calls are served fairly across connections, so a client with few calls waits little even if another client
+//! sends many calls under the same limit. A call that is cancelled while it waits does not count against the rate.
 
 use super::fair_queue::FairQueue;
 use parking_lot::{Mutex, RwLock};
@@ -15,16 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// The burst size of a rate limit, as a time. After an idle period, as many calls may pass at once as the rate allows
-/// in this time.
+/// Sets the size of the burst that a rate limit allows after an idle period: the rate multiplied by this time. At 1,000
+/// calls per second, about 100 calls may pass at once.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The amount that each waiting call acquires from a rate limit's `FairQueue`. It is also the queue's whole capacity,
-/// so the queue serves one call at a time. That call sleeps until the rate lets it pass.
+/// The capacity of a rate limit's `FairQueue` (a fair semaphore). Each delayed call acquires the whole capacity, so
+/// only one call at a time holds it and sleeps until the rate lets it pass.
 ///
-/// The number is large because the queue divides it by the number of connections, and the rounding error should be
-/// small.
+/// The value is large to keep rounding errors small when the queue divides it by the number of connections.
 const TURN: u64 = 1 << 16;
 
 /// This member's `Throttle` for each rate limit and each ban that the operator has set.
@@ -42,8 +42,8 @@ struct Current {
 
 /// This member's state for one rate limit, or for one block (a ban of a user or an address).
 pub(super) struct Throttle {
-    /// The limit as it was when this throttle was created. If the operator changes its rate (`amount`) or its expiry
-    /// (`until_unix_s`), only `pace` is updated.
+    /// The limit as it was when this throttle was created. Its rate (`amount`) and its expiry (`until_unix_s`) may be
+    /// out of date; `pace` holds their current values.
     pub(super) limit: Limit,
     ip: Option<IpAddr>,
     pace: Mutex<Pace>,

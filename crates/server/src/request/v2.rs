@@ -212,9 +212,9 @@ fn user_may_use(accounts: Lookup<'_>, user: &User, key: &[u8], writes: bool, rec
     roles.any(|role| accounts.role(role).is_ok_and(|role| role.allows(key, writes, recursive)))
 }
 
-/// Returns whether the guest role, which applies to requests without a user, permits the access to `key`. As in etcd, a
-/// recursive request is checked like a plain one. So a guest that may access a directory's own path may also access the
-/// keys below it recursively.
+/// Returns whether the guest role, which applies to requests without a user, permits the access to `key`. As in etcd,
+/// only `key` itself is checked, even for a recursive request. So a guest with permission for a directory can reach all
+/// keys below it with a recursive request.
 fn guest_may_use(accounts: Lookup<'_>, key: &[u8], writes: bool) -> bool {
     accounts.role(GUEST).is_ok_and(|role| role.allows(key, writes, false))
 }

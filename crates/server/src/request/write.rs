@@ -29,8 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring the cost of a write is this many times faster than applying the write. To charge the measuring to the
-/// thread's scheduler (`turns::made`), `await_turn` divides the write's work by this number.
+/// Measuring the cost of a write takes about `1 / MEASURING_PART` of the time that applying the write takes.
+/// `await_turn` uses this ratio to tell the thread's scheduler (`turns`) how much work the measuring was.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
@@ -49,7 +49,9 @@ impl Authorized {
         }
     }
 
-    /// Proposes a write of a flooding connection, once it fits into the window that all such writes share.
+    /// Proposes a write from a connection that floods this member with requests. The write first waits in
+    /// `write_window`, which limits the writes in flight of all such connections, so that they do not delay other
+    /// clients.
     async fn propose_within_window(&self, operation: Operation) -> Result<Reply, CallError> {
         let (bytes, replication) = (stored_bytes(&operation), self.member().replication_time());
         let _permit = self.gate().write_window.enter(self.connection().number(), bytes, replication).await;
@@ -71,8 +73,8 @@ impl Authorized {
 
             let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
             let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
-            // Release the permit at once, unless the command timed out and may still be applied. In that case, dropping
-            // `work` releases the permit later.
+            // Release the permit at once, unless the command timed out and may still be applied. In that case the
+            // permit stays in `work`, whose `drop` holds it until the command is no longer in flight.
             if !matches!(outcome, Err(CallError::TimedOut)) {
                 work.permit = None;
             }
@@ -83,11 +85,12 @@ impl Authorized {
         Err(Error::OverAllowance.into())
     }
 
-    /// Measures the cost of a write, and derives its allowance: the most that it may cost when it is applied. Then
-    /// waits in the fair queue for a permit for that much work. Returns the allowance and the permit.
+    /// Measures the cost of a write, and adds a margin to get its allowance: the maximum cost with which the apply loop
+    /// will accept it. Then waits until the `costly_writes` queue grants a permit for that much work.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // Measuring blocks the other connections of this thread. So wait for this connection's turn, and stop measuring
-        // once the write's work exceeds `SHORT_WORK_MAX`. Such a write is measured again on a blocking thread.
+        // Measuring on this thread holds up its other connections. So first wait in `turns::next`, where connections
+        // take turns at expensive work, and measure only up to `SHORT_WORK_MAX`. A write with more work is measured
+        // again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -103,8 +106,8 @@ impl Authorized {
 
         self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // Each connection has two ids in the fair queue: one for light writes and one for heavy writes. The connection
-        // may come from a proxy, where one client's heavy writes must not delay other clients' light writes.
+        // The queue is fair between ids. Give each connection two ids, so that its light writes do not wait behind its
+        // own heavy writes. This matters if the connection comes from a proxy and carries many clients' writes.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
@@ -183,8 +186,9 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // `probe_log` replicates a no-op command. If that fails, the cluster cannot replicate other writes either,
-            // so they cannot overload the apply loop. The permit is therefore released in both cases.
+            // Wait for a no-op command to be applied (`probe_log`), after which the write is no longer in flight.
+            // Release the permit even if the no-op fails. The cluster then cannot replicate other writes either, so
+            // they cannot overload the apply loop.
             let _ = member.probe_log().await;
             drop(permit);
         });

@@ -1,7 +1,7 @@
 //! Writes the puts and deletions of one command as one revision.
 //!
-//! Every write to a key passes through here, so the revision log, the key index, the leases, the limits, the digest and the watch
-//! events always change together.
+//! Every write to a key passes through here. That keeps the revision log, the key index, the leases, the usage of
+//! limited prefixes, the state's digest and the watch events consistent with each other.
 
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
@@ -100,8 +100,8 @@ impl<'a> Change<'a> {
             self.state.limits.note(key, previous.and_then(size), size(version));
         }
 
-        // The append may have started a new segment file. Publish the log's current view of its segments, so that
-        // readers can find the new record.
+        // Readers find records through `state.view`, their view of the log's segment files. Update it if the append has
+        // started a new file.
         let view = self.log.view();
         if !std::sync::Arc::ptr_eq(&view, &self.state.view) {
             self.state.view = view;

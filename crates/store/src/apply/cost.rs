@@ -1,13 +1,13 @@
 //! The cost of a write: the work of applying it, and the bytes that it stores.
 //!
-//! A request of a few kilobytes can name the whole store a thousand times, so its size says little about its cost. The
-//! member that receives the request computes the cost from the key index, and puts an allowance (an upper bound on the
-//! cost) into the command. Every member computes the cost again when it applies the command. If the data has grown so
-//! that the cost exceeds the allowance, all members refuse the command.
+//! A transaction of a few kilobytes can read the whole store a thousand times, so its size says little about its cost.
+//! The member that receives the request computes the cost from the key index, and puts an allowance (an upper bound on
+//! the cost) into the command. Every member computes the cost again when it applies the command. If the data has grown
+//! so that the cost exceeds the allowance, all members refuse the command.
 //!
 //! Work is counted in bytes that are visited or read, plus a fixed amount for each operation and key. Deleting keys
-//! counts as no work. A key can be deleted only once, so a request cannot multiply that work, and large deletions must
-//! stay possible because they free a full store.
+//! counts as no work, for two reasons. Repeating a deletion is cheap, since the keys are already gone. And a large
+//! deletion must not be refused as too costly, since it is the way to free a full store.
 
 use crate::apply::txn::ends_comparison;
 use crate::kv::range::KeyRange;
@@ -34,19 +34,18 @@ pub const WORK_MAX: u64 = 512 << 20;
 const OPERATION_WORK: u64 = 1 << 10;
 /// The factor by which sorting a key or value costs more than visiting it.
 const SORT_FACTOR: u64 = 4;
-/// A put with `ignore_value` costs this many times the work of reading the old record, because it reads, verifies and
-/// rewrites the value.
+/// A put with `ignore_value` keeps the key's old value, so it must read that value, verify it and write it again. Its
+/// work is this many times the work of only reading the value.
 const KEEP_FACTOR: u64 = 3;
 /// Maximum number of operations and comparisons in a plain transaction (see `is_plain`). A larger transaction always
 /// has its cost measured before it is proposed.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// A fixed margin that `allowance` adds to a write's estimated work on the first attempt, on top of a 25% margin. It
-/// covers keys that are created between measuring and applying the write, such as the keys of other clients that queue
-/// for the same lock.
+/// The fixed part of the margin by which a write's work may exceed its estimate on the first attempt (see `allowance`).
+/// The work can grow because other clients create keys after the write is measured and before it is applied.
 const SPARE_WORK: u64 = 256 << 10;
-/// Sets how many bytes a write may store beyond its estimate. The first attempt gets no extra bytes, and retry `n` gets
-/// `SPARE_STORED * 4^n`: 4 KiB, 16 KiB, and so on.
+/// Base of the margin by which the bytes that a write stores may exceed its estimate. The first attempt to propose the
+/// write has no such margin. Retry `n` has `SPARE_STORED * 4^n` bytes: 4 KiB, 16 KiB, and so on.
 const SPARE_STORED: u64 = 1 << 10;
 /// Maximum number of attempts to propose one write. The apply loop refuses a write whose cost has grown beyond its
 /// allowance (its estimate plus margins), and the member then proposes it again. The margins `SPARE_WORK` and
@@ -68,9 +67,11 @@ pub fn needs_allowance(operation: &Operation) -> bool {
     }
 }
 
-/// Returns whether a transaction's cost follows from its size alone. Such a transaction has a limited number of
-/// operations, its comparisons and ranges each name a single key, and it neither compares values nor uses
-/// `ignore_value`.
+/// Returns whether a transaction's cost can be told from the request alone, without looking at the stored data.
+///
+/// That holds if the transaction has at most `PLAIN_OPERATIONS_MAX` operations and comparisons, each read and each
+/// comparison names a single key, no comparison tests a value, and no put uses `ignore_value`. A deletion may cover any
+/// range, because deleting keys counts as no work.
 pub fn is_plain(txn: &TxnRequest) -> bool {
     plain_operations(txn).is_some_and(|count| count <= PLAIN_OPERATIONS_MAX)
 }
@@ -130,9 +131,11 @@ impl Source<'_> {
         }
     }
 
-    /// Returns whether visiting a key with these versions counts as work. A key that was deleted at or before the
-    /// compact revision stays in the index until background compaction removes it, which each member does at its own
-    /// pace. The apply loop must not count such keys, or members would compute different costs.
+    /// Returns whether visiting a key with these versions counts as work.
+    ///
+    /// In the apply loop, all members must compute the same cost. So there a key does not count if it was deleted at or
+    /// before the compact revision: background compaction removes such keys from the index, and each member may be at a
+    /// different point in that work.
     fn counts(self, state: &State, versions: Versions<'_>) -> bool {
         let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
@@ -156,8 +159,8 @@ struct Meter<'a> {
     hidden: &'a Hidden<'a>,
     work: u64,
     work_max: u64,
-    /// The keys that the transaction has put so far, with their stored bytes. Later ranges of the transaction visit
-    /// these keys, too.
+    /// The keys that the transaction has put so far, each with the bytes that its put stores. They may be missing from
+    /// the index, but later reads in the same transaction visit them.
     puts: BTreeMap<&'a [u8], u64>,
     has_deleted: bool,
 }
@@ -247,8 +250,8 @@ impl<'a> Meter<'a> {
         let price =
             |key: &[u8], value_work: u64| factor * (key_work(key) + if plan.sorts_values() { value_work } else { 0 });
 
-        // A range with a limit normally stops after the first keys. But an earlier deletion in this transaction may
-        // remove those keys, so that the range reaches later ones. In that case, count the whole range.
+        // A read with a `limit` normally stops after that many keys. But an earlier deletion in this transaction may
+        // remove those keys, and the read then continues with later ones. So after a deletion, count the whole range.
         let is_limited = plan.gather_max > 0 && !is_historic && !self.has_deleted;
         let keys_max = if is_limited { plan.gather_max.saturating_add(1) } else { usize::MAX };
         let mut visited = 0;
@@ -258,7 +261,7 @@ impl<'a> Meter<'a> {
             KeyPrice { work: price(key, seen.as_ref().map_or(0, read_work)), is_last: visited >= keys_max }
         })?;
 
-        // The range also visits the keys that this transaction has put before it.
+        // The read also visits the keys that earlier puts of this transaction write into its range.
         let own = self.puts.range::<[u8], _>((Bound::Included(&range.key[..]), Bound::Unbounded));
         for (key, &stored) in own.take_while(|(key, _)| plan.keys.contains(key)).take(keys_max) {
             self.work += price(key, OPERATION_WORK + stored);
@@ -269,7 +272,8 @@ impl<'a> Meter<'a> {
         Some(())
     }
 
-    /// Adds the price of each existing key in the range. If `is_historic` is true, deleted keys are visited, too.
+    /// Adds to `self.work` the work of visiting each existing key in `keys`, as computed by `price`. If `is_historic`
+    /// is true, the read is at a past revision, so deleted keys are visited, too.
     fn walk(&mut self, mut keys: KeyRange, is_historic: bool, price: &mut Price<'_>) -> Option<()> {
         let source = self.source;
         loop {

@@ -1,8 +1,8 @@
 //! Enforces the operator's limits on the number of keys, or of bytes, under a key prefix.
 //!
-//! Only a write that increases the usage is refused. So the keys under a prefix that is above its limit can still be
-//! changed and deleted. The check runs in the apply loop, so concurrent writes through different members cannot exceed
-//! a limit together.
+//! Only a write that increases the usage is refused. So even if a prefix is above its limit, clients can delete its
+//! keys, or overwrite them with values that are no larger. The check runs in the apply loop, so concurrent writes
+//! through different members cannot exceed a limit together.
 
 use crate::apply::txn::Step;
 use crate::error::Error;
@@ -13,11 +13,11 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Maximum number of keys that `check` visits in the ranges that a transaction deletes. It visits them to compute how
-/// much room the deletions free for the transaction's puts. Further keys count as freeing nothing.
+/// Maximum number of keys that `check` visits to compute how much room a transaction's deletions free for its puts.
+/// Deleted keys beyond this number count as freeing no room.
 ///
-/// A refused transaction leaves its keys in place. So without this bound, a client could repeat the transaction and
-/// make the apply loop walk the same large range again and again.
+/// Without this bound, a client could keep the apply loop busy: a refused transaction deletes nothing, so each
+/// repetition would visit the same large range again.
 const VISITS_MAX: usize = 10_000;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
@@ -30,9 +30,9 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
             continue;
         }
 
-        // A dry-run limit refuses nothing, and only counts the writes that exceed it. Dry-run limits get a separate
-        // budget of `VISITS_MAX` key visits. If they used up the budget of the enforced limits, those would overlook
-        // the room that deletions free, and could refuse a write that fits.
+        // A dry-run limit only counts the writes that exceed it, and must not cause a refusal. So dry-run limits have
+        // their own budget for visiting the keys that the write deletes. With a shared budget they could leave no
+        // visits for an enforced limit, which would then miss the freed room and refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
             state.limits.0[position].hits += 1;

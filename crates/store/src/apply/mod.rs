@@ -341,8 +341,8 @@ impl<'a> Applier<'a> {
         let requested = Alarm { member_id: request.member_id, kind: request.alarm };
         let none = AlarmType::None as i32;
         let alarms = match AlarmAction::try_from(request.action) {
-            // The cluster proposed an alarm for a member that has been removed since. Ignore it, so that a removed
-            // member's lack of space does not block writes on the remaining members.
+            // The cluster proposed this alarm for a member, but that member was removed before the command was applied.
+            // Ignore the alarm, so that the removed member's lack of space does not block writes on the others.
             Ok(AlarmAction::Activate)
                 if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
             {
@@ -406,9 +406,8 @@ impl<'a> Applier<'a> {
 
     /// Raises the cluster's feature level, which enables the commands and file formats of a newer release.
     ///
-    /// The command is left out of the digest (the hash of the state), because release 0.2.0 leaves it out. The tools of
-    /// that release verify a backup by replaying its log and comparing digests. So this release and 0.2.0 must compute
-    /// the same digest for every command that both know.
+    /// This change must not be added to the digest (the hash of the state), because release 0.2.0 does not add it. The
+    /// tools of that release verify a backup by replaying its log and comparing digests, and would find a mismatch.
     fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
@@ -424,9 +423,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Sets the clock by which v2 keys expire to `time_ns`, the time that a command carries. From feature level 3 on,
-    /// that time comes from the leader's clock. Below that level the function does nothing, because the time may come
-    /// from any member's wall clock.
+    /// Sets the clock by which v2 keys expire to `time_ns`, the time in the command that is being applied. Does nothing
+    /// below feature level 3, where that time may come from any member's wall clock and not only from the leader.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -508,9 +506,9 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // The leader sometimes adjusts the clock by which v2 keys expire, and proposes `V2Shift` to move all their
-        // deadlines by the same amount. The clock changes as soon as the command is proposed. If an alarm refused the
-        // command, the deadlines would not follow, and the keys would expire at the wrong time.
+        // An alarm must not refuse `V2Shift`. The leader proposes it when it resets the clock by which v2 keys expire,
+        // and the command moves all their deadlines by the same amount. The leader uses the new clock even if the
+        // command fails, so a refusal would make the keys expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)
