@@ -35,9 +35,9 @@ const CHANGES_MAX: usize = 64;
 /// number is used to detect duplicate messages. It is kept per run because it starts over when the sender restarts.
 const PROCESSES_MAX: usize = 64;
 
-/// Identifies the process that sent a `Forward`, that is, one run of a member. Two processes can be compared only for
-/// equality, not by age. `id` is random. `incarnation` normally grows with each start, but goes back if the member
-/// starts from an older copy of its data folder.
+/// Identifies one run of a member, from start to exit. `id` is random. `incarnation` normally grows with each start,
+/// but goes back if the member starts from an older copy of its data folder. So these values show whether two runs are
+/// the same, but not which one is newer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
     incarnation: u64,
@@ -200,9 +200,11 @@ impl Proposals {
         if is_change(command) { &mut self.changes } else { &mut self.waiting }
     }
 
-    /// Queues the commands that another member forwarded. `leads` says whether this member leads in the term that the
-    /// message names. `since_term` is the term in which this process started. A message from that term or an earlier
-    /// one is dropped, because it may be a duplicate whose commands this member proposed before it restarted.
+    /// Queues the commands that another member forwarded, unless the message may be a duplicate. `leads` says whether
+    /// this member is the leader of the term in which the message was sent.
+    ///
+    /// `since_term` is the Raft term at the start of this process. A message from that term or an earlier one is
+    /// dropped: this member may have proposed its commands before the restart, and would not remember that.
     pub(crate) fn add_forwarded(
         &mut self,
         now_ms: u64,
@@ -373,8 +375,8 @@ impl Proposals {
         self.forward_held |= from == leader;
     }
 
-    /// Handles the final refusal of a forwarded command by the leader `from`: forgets the command, so that it is not
-    /// retried. Returns `false` and does nothing if this process is not waiting for that member to handle that command.
+    /// Forgets a forwarded command that the leader `from` has refused for good, so that it is not retried. Returns
+    /// `false` and does nothing unless this process forwarded the command to `from` and still tracks it.
     pub(crate) fn forward_refused(&mut self, from: u64, config: &NodeConfig, refused: &ForwardRefused) -> bool {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
@@ -415,9 +417,9 @@ impl Proposals {
 
     /// Removes the commands that have waited too long, and returns the refusals to send.
     pub(crate) fn expire(&mut self, now_ms: u64, config: &NodeConfig, leader: u64) -> Expired {
-        // Overdue commands that were already forwarded or appended to the log may still be committed, so refusing them
-        // could report a false failure. Only drop the copies that were kept for a retry. Their callers still get a
-        // result if the commands commit, and time out otherwise.
+        // An overdue command that was already forwarded or appended to the log may still be committed, so it must not
+        // be refused. Just drop the copy that was kept for a retry. The caller gets a result if the command commits,
+        // and times out otherwise.
         while let Some(&Sent { sent_ms, id }) = self.forwarded_order.front()
             && sent_ms.saturating_add(config.waiting_ms_max) <= now_ms
         {
@@ -446,12 +448,11 @@ impl Proposals {
         Expired { ids, rejections: rejections(leader, foreign) }
     }
 
-    /// Records that an entry is committed. This function must be called for every committed entry in order, followed by
+    /// Records that an entry is committed. Call this for every committed entry in order, followed by
     /// [`Self::committed`] if the entry is a batch.
     ///
-    /// Once an entry of a new term is committed, no further entry of an earlier term can be. So any command that was
-    /// forwarded or appended in an earlier term and is still uncommitted will never commit. Such commands return to the
-    /// front of the queue for a retry.
+    /// The first committed entry of a new term shows that the uncommitted commands of earlier terms are lost: Raft will
+    /// never commit them. These commands return to the front of the queue for a retry.
     ///
     /// Membership changes are not retried. The earlier leader may have refused the change, and that refusal may still
     /// be on its way. The caller could then be told of a failure while the retry succeeds.
@@ -528,9 +529,10 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether the queues need to learn at once, through [`Self::applied`], that the store has applied entries.
-    /// There are two such cases. If the backlog is more than half full, an outdated backlog size could soon cause
-    /// needless refusals. If a membership change is queued, it waits for the previous change to be applied.
+    /// Returns whether [`Self::applied`] should be called as soon as the store applies entries, rather than with some
+    /// delay. It is urgent in two cases. If the backlog of unapplied batches is over half its limit, an outdated count
+    /// could cause needless refusals. And a queued membership change cannot be proposed until the node knows that the
+    /// previous one is applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
             || self.backlog_bytes > BACKLOG_BYTES_MAX / 2

@@ -22,9 +22,8 @@ struct Ticket {
 
 /// The read-index round in progress.
 struct Round {
-    /// The sequence numbers of the round's read-index requests, from the first attempt to the latest retry. A reply is
-    /// valid for the reads that arrived before its request was sent. All tickets of this round arrived before the first
-    /// attempt, so a reply to any request in this range confirms them.
+    /// The sequence numbers of the round's read-index requests, from the first attempt to the latest retry. A reply to
+    /// any of them ends the round. This is safe because all reads in `tickets` arrived before the first attempt.
     counters: RangeInclusive<u64>,
     tickets: Vec<Ticket>,
     asked: Asked,

@@ -33,16 +33,16 @@ pub use reader::LogReader;
 
 /// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
-/// Size of the writes that fill a new file with zeros, in bytes. It is small on purpose. Linux's page cache keeps the
-/// data of each write as one unit (a folio), and every later small write into that range iterates over the whole unit.
-/// Chunks of 1 MiB would make writing and syncing a frame take a third more CPU time.
+/// Size of each write that fills a new file with zeros, in bytes. It is small on purpose. Linux caches the data of one
+/// write as one unit (a folio), and a later small write into a folio costs CPU time in proportion to the folio's size.
+/// With chunks of 1 MiB, each append to the log would take a third more CPU time.
 const ZERO_CHUNK_BYTES: usize = 64 << 10;
 /// The frame buffer is freed after a write if its capacity exceeds this many bytes.
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
-/// Lowest incarnation number. An incarnation number identifies one start of a member, and must grow with each start;
-/// see [`Wal::next_incarnation`]. Releases with log format version 1 used the wall-clock time in nanoseconds as their
-/// incarnation number. Peers may still remember such a number, so this value is higher than any such time.
+/// Lowest value that [`Wal::next_incarnation`] returns. An incarnation number identifies one start of a member, and
+/// must grow with each start. Old releases (log format version 1) used the wall-clock time in nanoseconds for it. This
+/// base exceeds any such time, so the number also grows across an upgrade.
 const INCARNATION_BASE: u64 = 1 << 63;
 
 /// Settings of the write-ahead log.
@@ -123,9 +123,11 @@ impl Recovered {
         self.entries.get(usize::try_from(decided).unwrap_or(usize::MAX)..).unwrap_or_default()
     }
 
-    /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry, whose index and term
-    /// are `applied`. The log may lack that entry in one case: the store came from another member as a snapshot, and
-    /// has applied nothing since. `received_index` then equals the applied index.
+    /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
+    /// entry's index and term.
+    ///
+    /// `received_index` is the index at which the store was received from another member as a snapshot, or 0. If the
+    /// store has applied nothing since then, the log may lack the entry.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -222,16 +224,18 @@ impl Wal {
 
     /// Reads a folder's log without opening it for appends. Returns `None` if there is no log.
     ///
-    /// Reading runs crash recovery, which rewrites the last frame and cuts off an incomplete write after it. To leave
-    /// the files untouched, pass a `disk` that silently discards writes.
+    /// Despite its name, this function writes: it runs crash recovery, which rewrites the last frame and cuts off an
+    /// incomplete write after it. To leave the files untouched, pass a `disk` that silently discards writes.
     pub fn read(disk: &dyn Disk, folder: &str) -> Result<Option<(Identity, Recovered)>, DiskError> {
         let Some(identity) = Self::identity_of(disk, folder)? else { return Ok(None) };
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// Reads as much of a damaged log as possible. The returned error describes the damage, and is `None` if a store
-    /// that has applied `applied_index` needs none of the damaged data. The result may lack entries and votes that this
-    /// member has acknowledged, so a member may continue from it only if the rest of its cluster is gone.
+    /// Reads as much of a damaged log as possible. The third value of the result describes the damage. It is `None` if
+    /// nothing of value was lost, that is, if a store at `applied_index` needs none of the damaged data.
+    ///
+    /// The salvaged log may lack entries and votes that this member has acknowledged. So a member may continue from it
+    /// only if the rest of its cluster is gone.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -262,9 +266,9 @@ impl Wal {
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
 
-    /// Deletes the damaged segments and all older ones, provided that a store that has applied `applied_index` needs
-    /// none of them. On success, returns the error that describes the damage, if there was any. If the store still
-    /// needs one of those segments, deletes nothing and fails with that error.
+    /// Deletes the damaged segments and all older ones, if a store at `applied_index` needs none of them. Then returns
+    /// a description of the damage in `Ok`, or `Ok(None)` if there was no damage. If the store needs one of those
+    /// segments, deletes nothing and returns the description in `Err`.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -374,8 +378,8 @@ impl Wal {
     /// backup (see [`Self::hold`]), kept as a spare for reuse, or deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // Keep all older segments while the active one has no frame. Recovery needs the last entry's index and term and
-        // Raft's hard state, and a new segment gets a copy of them only with its first frame.
+        // Remove nothing while the active segment is still empty. Recovery needs Raft's hard state and the last entry's
+        // index and term. Until the first frame of the active segment repeats them, only older segments have them.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to

@@ -1,12 +1,12 @@
 //! Fast failover: starts an election without waiting for the election timeout.
 //!
-//! A refused connection proves that the leader's process is gone. Its followers then campaign in the order of their
-//! ids, which avoids split votes. Members that have just started use the same order. If the leader is only silent, the
-//! followers wait for their election timeouts. A pre-vote request may reach a follower just before its timeout. The
-//! follower then saves the request and answers it at the timeout.
+//! If the leader's address refuses connections, its process is gone. Its followers then campaign one after another, in
+//! the order of their ids, which avoids split votes. Members that have just started use the same order.
 //!
-//! A follower forgets its leader only if the leader's address refuses connections, or if the leader was silent for an
-//! election timeout. If that leader sends another message, the follower follows it again.
+//! If the leader is only silent, each follower waits for its election timeout. The first to time out asks the others
+//! for pre-votes. A follower that is about to time out saves that request, and answers it at its own timeout.
+//!
+//! In both cases the follower forgets its leader. If that leader sends another message, the follower follows it again.
 
 use super::Node;
 use quorate_proto::quoratepb::RaftMessage;
@@ -94,8 +94,8 @@ impl Node {
         }
 
         if let Some(PreVoteRequest { from, message, .. }) = asked {
-            // The leader has been silent for an election timeout, so forget it and answer the saved pre-vote request.
-            // Client requests then wait for a new leader, instead of being forwarded to the old one and lost.
+            // The leader has been silent for an election timeout. Forget it, so that client requests wait for a new
+            // leader instead of being forwarded to the silent one. Then answer the saved pre-vote request.
             self.consensus.forget_leader();
             self.consensus.step(from, message);
         }
@@ -108,12 +108,11 @@ impl Node {
         self.consensus.other_voters().into_iter().filter(before).count() as u64
     }
 
-    /// Counts down to the next campaign, once per tick. A campaign begins with a pre-vote, which does not change the
-    /// term and so can be repeated quickly.
+    /// Counts down `campaign_in_ticks` once per tick, and campaigns when it runs out. Such a campaign first asks for
+    /// pre-votes. That does not change the term, so it is harmless to repeat.
     ///
-    /// The countdown stops once an election is under way. The candidate and the voters then need time to fsync their
-    /// votes, and a new campaign would interrupt them. If that election fails, Raft's longer timeout starts the next
-    /// one.
+    /// The countdown is cancelled once an election is under way, because a new campaign would interrupt the members
+    /// while they fsync their votes. If that election fails, Raft's ordinary election timeout starts the next one.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
             Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,
@@ -136,13 +135,12 @@ impl Node {
         self.campaign_later();
     }
 
-    /// Schedules a campaign late enough that every other voter can campaign first. Voters campaign one tick apart in
-    /// the order of their ids, so the delay is one tick per voter plus this member's rank. The campaign is cancelled if
-    /// a leader appears first.
+    /// Schedules this member's next campaign, late enough that every other voter can try first. Voters campaign one
+    /// tick apart, in the order of their ids. The campaign is cancelled if a leader appears first.
     ///
-    /// A leader also calls this when a message with a higher term makes it step down. The sender of that message may
-    /// lack recent entries, and so be unable to win an election. Without an early campaign by the former leader, the
-    /// cluster would then have no leader for an election timeout.
+    /// A leader also calls this when another member's higher term makes it step down. That member may lack recent
+    /// entries, and so be unable to win an election. The former leader's campaign then saves the cluster from waiting a
+    /// whole election timeout.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());

@@ -129,18 +129,18 @@ impl Node {
         }
     }
 
-    /// Restarts a leadership transfer that Raft has aborted, if the successor `to` is still likely to take over.
+    /// Restarts a leadership transfer that has timed out, if the successor `to` is still likely to take over.
     ///
-    /// Raft aborts a transfer after one election timeout. A slow successor may need that long just to catch up, and so
-    /// may begin its election just as the transfer is aborted. Without a restart, the leader would append new entries.
-    /// The successor would then depose the leader with its higher term, but lose the election because it lacks those
-    /// entries. A restart prevents this, because a leader appends nothing during a transfer.
+    /// Raft aborts a transfer after one election timeout, and the leader then resumes appending entries. A slow
+    /// successor may begin its election just at that moment. Its higher term would depose the leader, but it would lose
+    /// the election because it lacks the new entries. Restarting the transfer prevents this, because a leader appends
+    /// nothing during a transfer.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // A successor that has caught up may already be a candidate, and a candidate sends nothing until its own vote
-        // is on disk. It may have to wait for an earlier fsync and then for the fsync of the vote, so tolerate two
-        // election timeouts of silence.
+        // Decide how long the successor may be silent, in election timeouts. If it has caught up, it may already be a
+        // candidate, and a candidate sends nothing until its own vote is on disk. That can take two slow fsyncs (one in
+        // progress, then the vote's), so allow two timeouts.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
 

@@ -47,9 +47,8 @@ pub(super) struct Integrity {
     /// The members that want a copy of this member's store to replace their broken one. The value is the requester's
     /// applied index, which the copy must have reached.
     askers: BTreeMap<u64, u64>,
-    /// Index of the newest committed entry that may change the store's data. While this index stands still, a leader
-    /// skips its periodic comparison of the members' data (digest round). The entries that a comparison itself adds to
-    /// the log do not advance the index.
+    /// Index of the newest committed entry that may change the store's data. The leader skips its periodic comparison
+    /// of the members' data if this index has not advanced since the previous comparison.
     changed_at: u64,
     rounds: Rounds,
 }
@@ -129,9 +128,9 @@ impl Node {
         }
         rounds.next_ms = now_ms.saturating_add(interval_ms);
 
-        // Compare the members' digests only if the data may have changed since the previous round. Also compare them if
-        // a member lagged during that round and has now caught up: it may have installed a snapshot, and so never
-        // reported a digest.
+        // Start a new comparison of the members' data in two cases: the data may have changed since the previous one,
+        // or a member that lagged at that time has caught up. If that member caught up through a snapshot, it skipped
+        // the previous `DigestCheck` entry, so its data is still unchecked.
         let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
@@ -168,10 +167,10 @@ impl Node {
     }
 
     /// Returns whether this member leads and no other member could supply a replacement store. That is so if there are
-    /// no other members, or if all of them have replied recently and need a snapshot from this member themselves.
+    /// no other members, or if all of them are reachable but so far behind that they need a snapshot themselves.
     ///
-    /// A new leader concludes that there are no other members only after it has committed an entry in its term. Until
-    /// then, its log may hold an uncommitted entry that adds a member.
+    /// A new leader may look like the only member while its log holds an uncommitted entry that adds another one. So it
+    /// trusts an empty list of other members only after it has committed an entry in its own term.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()
@@ -226,8 +225,9 @@ impl Node {
         }
     }
 
-    /// Installs the snapshot that another member sent to replace this member's broken store. Ignores the snapshot if it
-    /// is no longer needed, or if it contains fewer entries than the broken store has applied.
+    /// Installs the snapshot that another member sent to replace this member's broken store. Ignores the snapshot if
+    /// the store is no longer broken, if another snapshot is being installed, or if it would move the applied index
+    /// back.
     pub(super) fn repair_arrived(&mut self, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
         let is_wanted = self.integrity.is_broken && self.integrity.installing.is_none() && self.installing.is_none();

@@ -25,8 +25,8 @@ pub(super) struct Leases {
     pub(super) leader: Option<LeaseLeader>,
     /// The last time at which this member knew that the cluster had a leader able to renew leases.
     pub(super) led_ms: u64,
-    /// Whether a tick has passed since this member, as the leader, last had the chance to send lease deadlines to its
-    /// followers.
+    /// Set at each tick, and cleared by `serve_leases`. It tells the leader to send its periodic updates of lease
+    /// deadlines to the followers.
     is_tick: bool,
 }
 
@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. The
-        // exception is its first start after an import from etcd. Only then can a record have `remaining_s`, the time
-        // that the lease had left in etcd.
+        // Lease renewals are kept only in memory, so a restarted member may have forgotten some. `LeaseCopy::new`
+        // records that doubt. A member that starts for the first time after an import from etcd has forgotten nothing.
+        // Only at that start can a record have `remaining_s`, the time that the lease had left in etcd.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -71,8 +71,8 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // The gap may only mean that this member was cut off, while clients kept renewing at the leader. The local
-            // deadlines are then too late. So ask the leader to send all its deadlines, which overwrite the local ones.
+            // Perhaps the cluster had a leader all along, and only this member was cut off. The extension above was
+            // then wrong. So ask the leader for all its deadlines, which overwrite the local ones.
             self.leases.copy.request_all();
         }
     }
@@ -160,9 +160,9 @@ impl Node {
         let is_needed = self.renews_in_memory();
         let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
 
-        // Clients cannot renew leases until a new leader begins to serve. `give_back` makes up for that by extending
-        // all deadlines by the time since `led_ms`. It runs before the leader collects the deadlines from the voters,
-        // to cover the time without a leader, and again afterwards, to cover the collection.
+        // Clients cannot renew leases during a change of leader, so that time must not count against their TTLs.
+        // `give_back` extends all leases by the time since `led_ms`, and sets `led_ms` to now. The first call covers
+        // the time without a leader. The second covers the time spent collecting the voters' deadlines.
         let mut give_back = |clocks: &mut LeaseClocks| {
             clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
         };
@@ -181,7 +181,7 @@ impl Node {
     }
 
     /// Processes the renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
-    /// followers. Each reply is delivered once a quorum has confirmed it.
+    /// followers. A client gets its reply only after a quorum has acknowledged the deadlines on which the reply rests.
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
         leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
@@ -202,9 +202,11 @@ impl Node {
         }
     }
 
-    /// Proposes a `LeaseExpire` command for each overdue lease. This is safe even if this leader was deposed without
-    /// knowing it. Either the entry is never committed, or the next leader applies it before renewing any lease. So no
-    /// lease expires here after the next leader has renewed it.
+    /// Proposes a `LeaseExpire` command for each overdue lease.
+    ///
+    /// This is safe even if a newer leader exists and this member does not know it yet. Either the entry is never
+    /// committed, or the newer leader applies it before it renews any lease. So the entry cannot end a lease that the
+    /// newer leader has renewed.
     fn propose_expiries(&mut self, now_ms: u64) {
         if !self.consensus.can_propose() || self.is_store_broken() {
             return;
@@ -256,9 +258,9 @@ impl Node {
         }
     }
 
-    /// Returns whether this member is a follower in `term` and has that term on disk, so that it may answer lease
-    /// messages of that term. Callers need not check the sender: only the term's leader sends `LeaseUpdate` and
-    /// `DeadlinesRequest`.
+    /// Returns whether this member may answer a leader's lease messages of `term`. It must be a follower in that term,
+    /// and have the term on disk. Callers need not check who sent the message, because only the leader of a term sends
+    /// `LeaseUpdate` and `DeadlinesRequest`.
     fn follows_in(&self, term: u64) -> bool {
         !self.role.leads && self.consensus.term() == term && self.durable_term == term
     }

@@ -103,8 +103,9 @@ impl Node {
         }
     }
 
-    /// Transfers leadership if the cluster is in a joint configuration and this leader is not among the new voters. The
-    /// successor then proposes the entry that ends the joint configuration. Runs once per tick.
+    /// Transfers leadership if this leader is being replaced: the cluster is in a joint configuration (old and new
+    /// voters), and the leader is only among the old voters. Its successor then proposes the entry that ends the joint
+    /// configuration. Runs once per tick.
     pub(super) fn hand_over_when_replaced(&mut self) {
         if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
             self.changes.goes_since = None;
@@ -203,9 +204,9 @@ impl Node {
             return;
         }
 
-        // A member that lost its data rejoins as a learner, and may replace its former voter id only while that voter
-        // is silent. A new leader has not heard from any follower yet, so it considers no voter silent during its first
-        // election timeout.
+        // A member that lost its data rejoins as a learner with a new id, while its old id is still a voter. The
+        // learner may replace that voter only if the voter has stopped replying. A new leader has had no time to get
+        // replies, so it considers no voter silent during its first election timeout.
         let is_silent = |voter: u64| {
             voter != self.config.id
                 && self.changes.led_ticks > self.config.election_ticks as u64

@@ -44,10 +44,9 @@ impl Node {
 
     /// Sends a read-index request. The leader answers it after a round of heartbeats shows that it still has a quorum.
     ///
-    /// Every request, even a retry, gets a new context (request id). The reason is that when heartbeat replies confirm
-    /// one context, Raft also confirms all requests queued before it. If a retry reused its context, a late heartbeat
-    /// reply to the first attempt could confirm the retry and the requests before it. That reply may be older than
-    /// those requests, so their reads could be stale.
+    /// Every request, even a retry, gets a new id (its context), which the heartbeats and their replies carry. With a
+    /// reused id, a delayed reply to the first attempt would count for the retry. Raft would then also confirm all
+    /// requests queued before the retry, including ones newer than that reply. Their reads could return stale data.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);

@@ -71,9 +71,9 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes another member's copies of the broken records to the store. The store reports back through
-    /// `records_wanted`, which at once asks the next member for any records that are still broken. After each full pass
-    /// over the members, however, the next request waits for an election timeout.
+    /// Passes another member's copies of the broken records to the store. If some records are still broken afterwards,
+    /// the store reports them through `records_wanted`, which asks the next member without delay. Once every member has
+    /// been asked, the next pass over them starts only after an election timeout.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

@@ -97,15 +97,18 @@ impl Node {
         }
     }
 
-    /// Records a reading of the wall clock. `deadline_ns` is the earliest deadline of any v2 key. A leader proposes a
-    /// `V2Expire` command if that deadline has passed. The command also records the v2 time in the log, so the leader
-    /// proposes one every `READING_INTERVAL_MS` while any key has a deadline.
+    /// Records a reading of the wall clock. A leader also proposes a `V2Expire` command if `deadline_ns`, the earliest
+    /// deadline of any v2 key, has passed.
+    ///
+    /// `V2Expire` has a second use: it saves the v2 clock's time in the log, for the next leader to continue from. So
+    /// while any key has a deadline, the leader proposes one at least every `READING_INTERVAL_MS`, even if no key is
+    /// due.
     pub(super) fn hear_time_of_day(&mut self, now_ms: u64, reading: Reading, deadline_ns: Option<i64>) {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);
 
-        // Below feature level 3 there is no shared v2 clock: each member computes deadlines from its own wall clock. So
-        // the leader compares them with its wall clock, too.
+        // Choose the clock against which to check the deadline. Below feature level 3 there is no v2 clock. Deadlines
+        // are then wall-clock times, so the leader uses its wall clock.
         let has_clock = self.feature_level >= FeatureLevel::V0_3;
         let clock = if has_clock { self.v2_clock.own } else { self.v2_clock.time_of_day };
         let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };

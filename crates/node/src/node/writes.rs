@@ -20,9 +20,9 @@ use quorate_store::store::Position;
 const CATCH_UP_FACTOR: usize = 32;
 /// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied. Most
-/// client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. The room between the two limits is for lease
-/// renewals and revocations, which are exempt from the lower one.
+/// Maximum size of the committed entries that wait to be applied, bytes. Above it, a member accepts no more log
+/// entries. Most client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. Lease renewals and revocations
+/// are not, and may use the room between the two limits.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
@@ -104,9 +104,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // `applies_held` has committed entries that wait for their commit index to reach the disk (see
-                // `hand_out`). They are older than the snapshot, so pass them to the store first. The wait only guards
-                // against forgetting them in a crash, and installing the snapshot makes their effects durable anyway.
+                // Pass the entries in `applies_held` to the store now, because they precede the snapshot. `hand_out`
+                // held them back until their commit index is on disk, so that a crash cannot undo them. That wait is no
+                // longer needed: the snapshot includes their effects, and installing it makes them durable.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -223,9 +223,9 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Report the store's applied index to Raft again. `Consensus::applied` caps that index at the last durable log
-        // entry, and this write may have raised the cap. The store can be ahead of the durable log, for example after
-        // it has installed a snapshot that the log has not recorded yet.
+        // Report the store's applied index to Raft again. `Consensus::applied` caps it at the end of the durable log,
+        // so Raft may still have a lower index. This happens, for example, when the store has installed a snapshot that
+        // the log records only with this write.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -234,8 +234,8 @@ impl Node {
         self.send(messages);
     }
 
-    /// Drops the oldest applied entries from the log in memory, until they fit into `log_bytes_max`. Entries that a
-    /// follower needs after its snapshot are kept longer, up to [`CATCH_UP_FACTOR`] times that size.
+    /// Drops the oldest applied entries from the log in memory, until the applied entries fit into `log_bytes_max`.
+    /// The limit is [`CATCH_UP_FACTOR`] times higher for entries that a follower needs to catch up from a snapshot.
     pub(super) fn trim(&mut self) {
         let pinned = self.snapshots.pins.values().map(|pin| pin.index);
         let keep_after = pinned.chain(self.snapshots.built.map(|built| built.index)).min();
@@ -243,12 +243,12 @@ impl Node {
         self.consensus.trim(self.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
     }
 
-    /// Releases the log entries that were kept for the receivers of snapshots, once per tick.
+    /// Lets `trim` drop the log entries that were kept for followers that catch up from a snapshot. Runs once per tick.
     ///
-    /// After its snapshot, a follower needs the entries that were written during the transfer. A `Pin` for that
-    /// follower stops `trim` from dropping them. The pin is removed when the follower has everything that was committed
-    /// one tick ago, has left the cluster, or has been silent for two election timeouts. The entries after a newly
-    /// built snapshot are kept for two election timeouts as well, even if the snapshot is sent to no follower.
+    /// Such a follower needs the entries after its snapshot, and a `Pin` keeps them in memory. The pin is removed when
+    /// the follower has all entries that were committed one tick ago, has left the cluster, or has been silent for two
+    /// election timeouts. The entries after a newly built snapshot, which may not have been sent yet, are also kept
+    /// for two election timeouts.
     pub(super) fn unpin_snapshots(&mut self) {
         let consensus = &self.consensus;
         let ticks = self.ticks;
