@@ -1,7 +1,8 @@
 //! Decodes the messages of peers. All Raft and peer messages must be decoded here.
 //!
-//! The decoders first check the nesting depth of the message, including the commands in log entries, which are decoded
-//! later. So a peer's message cannot overflow a thread's stack, on this member or on any member that applies it.
+//! Decoding is recursive, so a deeply nested message could overflow the stack. These functions therefore check the
+//! nesting depth first. They also check the commands inside log entries, which every member decodes later, when it
+//! applies them.
 
 use crate::consensus::{MessageClass, check_entries, classify};
 use bytes::Bytes;

@@ -20,8 +20,8 @@ pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number reserved for an end mark: an empty frame that is written at the end of a segment once the next
-/// segment exists. Recovery uses it to notice that the newest segment file is missing.
+/// The frame number that identifies an end mark. An end mark is an empty frame that is appended to a segment after the
+/// next segment was created. If recovery finds one in the last segment, a newer segment file must be missing.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
@@ -75,8 +75,8 @@ impl SegmentHeader {
         bytes[40..48].copy_from_slice(&self.first_frame.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.file_bytes.to_le_bytes());
 
-        // Every format version has a checksum at the end of the common header. So an older release can verify the
-        // header of a newer format, and reports an unknown version instead of damage.
+        // Checksum the part of the header that is the same in all format versions. This checksum lets an older release
+        // tell a newer format from a damaged header.
         seal(&mut bytes[..COMMON_HEADER_BYTES]);
         if let Some(mark) = self.mark {
             bytes[64..72].copy_from_slice(&mark.to_le_bytes());
@@ -212,7 +212,7 @@ pub(super) fn decode_frame(bytes: &Bytes, base: u64, header: &SegmentHeader, off
 /// One record in a frame. `E` is the entry type: a reference for writing, and an owned entry for reading.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Record<E> {
-    /// Replaces the hard state.
+    /// Replaces Raft's hard state: the term, the vote and the commit index.
     HardState(HardState),
     /// Appends an entry, replacing any existing entries from its index on.
     Entry(E),
@@ -281,8 +281,8 @@ impl Record<&LogEntry> {
     }
 }
 
-/// Decodes the records in a frame's body. Returns `None` if the body holds anything that this release never writes. The
-/// entries share the body's buffer.
+/// Decodes the records in a frame's body. Returns `None` if a record is malformed or of an unknown kind. The entries
+/// share the body's buffer.
 pub(super) fn decode_records(mut body: Bytes) -> Option<Vec<ReadRecord>> {
     let mut records = Vec::new();
     while !body.is_empty() {

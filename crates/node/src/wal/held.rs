@@ -17,7 +17,7 @@ const ENDING: &str = ".held";
 pub(super) struct Held {
     /// The held segments, oldest first.
     segments: VecDeque<Sealed>,
-    /// Index of the first entry that the backup needs. It is `None` until the first call of `want`; until then, no held
+    /// Index of the first entry that the backup needs, or `None` until `want` sets it. While it is `None`, no held
     /// segment is deleted.
     from: Option<u64>,
     bytes_max: u64,
@@ -42,8 +42,10 @@ impl Held {
         self.from.is_some_and(|from| segment.index_max >= from) && segment.file_bytes <= self.bytes_max
     }
 
-    /// Keeps a segment for the backup by renaming it to a `.held` file. The caller must sync the folder before it
-    /// removes the next segment from the log, so that a crash leaves no gap between the remaining segments.
+    /// Keeps a segment for the backup by renaming it to a `.held` file, which removes it from the log.
+    ///
+    /// The caller must sync the folder before it removes another segment. Otherwise a crash could undo this rename but
+    /// keep the later removal, which would leave a gap in the log.
     pub(super) fn take(&mut self, disk: &dyn Disk, folder: &str, path: &str, segment: Sealed) -> io::Result<()> {
         disk.rename(path, &format!("{folder}/{}", name(&segment)))?;
         self.segments.push_back(segment);

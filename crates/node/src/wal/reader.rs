@@ -154,9 +154,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // The reader is at the end of the log, so no unread frame can replace a buffered entry. The store
-                // applies only committed entries. So treat all entries up to `applied` as committed, even if the commit
-                // index that was written to the log is lower.
+                // The commit index in the log can lag behind `applied`, although every applied entry is committed. So
+                // raise `committed` to `applied`. This is safe only at the end of the log: until then, an unread frame
+                // could still replace an entry in `self.entries`.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -185,8 +185,8 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Skips a gap in the log that ends with the entry `index`, so that reading continues after that entry. Drops the
-    /// buffered entries, because the reader cannot know whether they were committed.
+    /// Skips a gap in the log, so that reading continues after the entry `index`. Drops the entries that were read but
+    /// not returned yet, because a new leader may have replaced them within the gap.
     fn continue_after(&mut self, index: u64) {
         if index >= self.next || !self.entries.is_empty() {
             self.entries.clear();
@@ -213,10 +213,10 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // The previous segment ended with the entry `index`, but the reader stands elsewhere. Either
-                    // segments in between were deleted: they may have replaced the buffered entries, so
-                    // `continue_after` drops the buffer. Or the reader has not reached `self.next` yet after a `seek`:
-                    // the buffer is then empty, and `continue_after` does nothing.
+                    // This record says that the previous segment ended with the entry `index`, but the reader expected
+                    // another entry. If the writer deleted segments before they were read, `continue_after` skips the
+                    // gap. The mismatch also occurs after a `seek` to the middle of a segment. In that case,
+                    // `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }

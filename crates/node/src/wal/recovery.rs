@@ -32,9 +32,9 @@ pub(super) struct LogFiles {
     /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
     /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
-    /// Whether any record has been replayed. Each segment starts with a `Position` record, which names the entry before
-    /// the segment. If that record is the first one replayed, it sets `recovered.start`. Otherwise it must match the
-    /// last entry replayed so far.
+    /// Whether any record has been replayed. It decides how to treat the `Position` record that starts each segment. In
+    /// the first segment, that record sets the start of the log. In later segments, it is checked against the last
+    /// entry replayed so far.
     has_records: bool,
 }
 
@@ -99,16 +99,16 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// Sequence number of the segment at which `recovered` starts, if `recovered` reaches to the end of the log. It is
-    /// `None` if only the part before the damage, or nothing, was recovered.
+    /// If `recovered` reaches the end of the log, this is the sequence number of its first segment. It is `None` if
+    /// recovery stopped at the damage or found nothing usable.
     pub(super) first_sequence: Option<u64>,
 }
 
-/// Reads as much of a damaged log as a store can use that has applied all entries up to `applied_index`.
+/// Reads the usable part of a damaged log. `applied_index` is the last entry that the store has applied.
 ///
-/// Each segment begins with the index and term of the entry before it, so replay can start at any segment. If the store
-/// has already applied all entries of the damaged segments, the result is the log after those segments. Otherwise the
-/// result is the log before the first damage.
+/// If the store has applied all entries of the damaged segments, the result is the log after those segments. Otherwise
+/// the result is the log before the first damage. Replay can start at any segment, because each one begins with the
+/// index and term of the entry before it.
 pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
     let mut before_damage = None;
     let mut damage = None;
@@ -299,25 +299,25 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
     Ok(())
 }
 
-/// Returns whether a frame that was found `distance` bytes after the end of the log can be a real frame. This check is
-/// needed only for format version 1.
+/// Returns whether a frame that was found `distance` bytes after the end of the log can be a real frame.
 ///
-/// Version 1 frames do not start with a secret random number, so an old client value in a reused segment file can look
-/// like a frame. Some of these false frames lie at an impossible position. A real end mark (`SUCCEEDED`) directly
-/// follows the last frame. Any other real frame follows the frames `next_frame..number`, so `distance` must leave room
-/// for at least their headers.
+/// Only format version 1 needs this check. Its frames do not start with a secret random number, so an old client value
+/// in a reused segment file can look like a frame.
+///
+/// A real end mark (a frame numbered `SUCCEEDED`) directly follows the last frame. For any other real frame, `distance`
+/// must leave room for the headers of the frames before it, numbered `next_frame..number`.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
 }
 
-/// Makes the last frame durable, and cuts off a torn frame after it.
+/// Rewrites and syncs the last valid frame, and cuts off a torn frame after it.
 ///
-/// After a failed write-back, Linux marks the pages clean: reads return them as if they were on the disk, and the next
-/// sync succeeds without writing them. Every frame except the last was synced successfully, because another frame
-/// follows it. The last frame may exist only in the page cache, so it is written again.
+/// A sync alone is not enough. If an earlier sync failed, the frame may exist only in the page cache. Linux then marks
+/// its pages clean, so the next sync would succeed without writing them. Earlier frames need no rewrite, because a
+/// frame is written only after the previous one was synced successfully.
 ///
-/// To cut off a torn frame, it is enough to zero its header. That also needs no new space on a full disk.
+/// A torn frame is cut off by zeroing its header, which works even on a full disk.
 fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
     let length = segment.bytes.len() as u64;
     let mut bytes = segment.bytes.slice(last as usize..end.min(length) as usize).to_vec();
@@ -379,10 +379,11 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // This entry lies before the start of the replayed log: a new leader overwrote the log from an index in an
-            // older segment, which is not being replayed. The store does not need the entry, because a segment is
-            // dropped only after the store has applied up to that segment's highest index. The new leader has also
-            // overwritten all entries replayed so far. So discard them, and start the log just after this entry.
+            // A new leader overwrote the log from an index before the first replayed segment. That makes all entries
+            // replayed so far obsolete, so discard them and start the log just after this entry.
+            //
+            // The entry itself is not needed. Its index belongs to an older segment, and a segment is removed only
+            // after the store has applied all entries up to the segment's highest index.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

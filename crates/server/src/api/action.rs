@@ -250,8 +250,8 @@ impl Action for CampaignRequest {
     }
 }
 
-/// Returns the `LeaderKey` of an election request, which names the leadership that the client has won. Fails if the
-/// request has no `LeaderKey`, or if its `key` field is empty.
+/// Returns the request's `LeaderKey`, which identifies the winner of an election. Fails if the `LeaderKey` is missing
+/// or its `key` field is empty.
 fn named(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
     let leader = leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))?;
     if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }

@@ -41,8 +41,8 @@ pub(super) async fn decode_and_authorize<M: Action>(
     Ok((waiting.await?, message))
 }
 
-/// Decodes one message of a client's stream. Unlike `decode_and_authorize`, this function reserves no memory for the
-/// decoded message, because the caller uses and drops the message at once.
+/// Decodes one message of a client's stream. The decoded message is not counted against the connection's memory limit,
+/// because the caller uses and drops it at once.
 pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes) -> Result<M, Status> {
     decode(bytes, method.shape(), 1).map_err(|status| malformed(method, status))
 }

@@ -27,10 +27,11 @@ use std::time::Instant;
 /// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read, in the store's units of
 /// work (see its `apply::cost`). A more expensive transaction that contains writes goes straight to the Raft log.
 const TRIED_WORK_MAX: u64 = 1 << 20;
-/// Maximum number of attempts to read a transaction. An attempt fails if compaction removes the revision that it reads.
+/// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
+/// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Divisor that converts the store's units of work into the unit of the thread's scheduler (`turns::made`), which is
-/// one byte of a reply. Building one byte of a reply takes about as long as two units of the store's work.
+/// Number of the store's units of work that take about as long as encoding one byte of a reply. The thread's scheduler
+/// (`turns::made`) measures work in reply bytes, so the store's work is divided by this number.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -73,14 +74,14 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
     }
 
     // Looking up one key is fast, but encoding a large value is not. So for a large value, wait until the thread's
-    // scheduler (`turns`) lets this connection do large work.
+    // round-robin scheduler (`turns`) picks this connection.
     let reply = call.reader().range(request)?;
     let bytes = reply.items.encoded_bytes();
     if bytes < LARGE_BYTES {
         return Ok(reply);
     }
 
-    // Box the reply while it waits, to keep the future small.
+    // Box the reply, because a value that lives across an `await` makes this function's future larger.
     let reply = Box::new(reply);
     turns::next(call.connection().number()).await;
     turns::made(bytes);
@@ -108,7 +109,7 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
     reply
 }
 
-/// Runs a long range on another thread. Returns `None` if the range is part of a transaction, and compaction has
+/// Runs a long range scan on another thread. Returns `None` if the scan is part of a transaction, and compaction has
 /// removed the revision at which that transaction reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
     call.read_on_blocking_thread(long.holds_contents(), move || long.run()).await
@@ -151,21 +152,20 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// Tries to answer a transaction without proposing it, although some of its branches write. This is possible if its
-/// comparisons choose only branches without writes. The transaction then costs a linearizable read instead of an entry
-/// in every member's log.
+/// Tries to serve a transaction that contains writes as a linearizable read, which saves an entry in the Raft log. This
+/// is possible if its comparisons choose only branches without writes.
 ///
 /// Returns `None` if the transaction must be proposed. Also returns `None` if reading the store fails, so that the
 /// client gets the result of a proposal instead of that error.
 ///
 /// The comparisons are evaluated twice. The first evaluation uses possibly stale local state, and only decides whether
-/// to try. The second follows the read barrier and produces the reply from a single revision. So the reply is the same
-/// as if the transaction had gone through the log at that point.
+/// to try. The second runs after this member has caught up with the leader (the read barrier), and produces the reply
+/// from a single revision.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
-    // Evaluating the comparisons can cost as much as applying the transaction, and is wasted if the transaction writes
-    // after all. So only cheap transactions are tried. The cost is checked again after the read barrier, because the
-    // data may grow in the meantime.
+    // Try the read only for cheap transactions: if the comparisons choose a branch that writes, the time to evaluate
+    // them is wasted. `is_cheap` runs both before and after the read barrier, because the stored data, and with it the
+    // cost, may grow during that wait.
     let is_cheap = || {
         if !needs_allowance(operation) {
             return true;
@@ -189,13 +189,13 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
-    // Check the permission again, even if users and roles are unchanged. A put with a lease needs write permission for
-    // all keys attached to that lease, and keys may have been attached since the first check.
+    // Authorize the transaction again, because keys may have been attached to a lease since the first check. A put with
+    // a lease needs write permission for all keys of that lease, even if the put's branch did not run.
     Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
 }
 
-/// Reads a transaction in steps, and lets other connections run between the steps. Starts again if compaction removes
-/// the revision that it reads.
+/// Runs a transaction as a read, in steps, and lets other connections run between the steps. Starts again if compaction
+/// removes the revision at which the transaction reads.
 ///
 /// `begin` starts an attempt at the current revision. If `begin` returns `None`, so does this function.
 async fn read_txn<'a>(

@@ -42,8 +42,8 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// The cost that is reported to the thread's scheduler (`turns::made`) for listing one key or lease. The unit is the
-/// time needed to encode one byte of a reply.
+/// Estimated CPU cost of listing one key or lease, for the thread's scheduler (`turns::made`). It takes about as long
+/// as encoding this many bytes of a reply.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {
@@ -104,8 +104,8 @@ struct Renewals<B> {
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
     /// Whether the member must process the next renewal at once (`Awaited`), or may delay it to form a batch
-    /// (`Background`). Only a stream's first renewal is `Awaited`, because a client opens a new stream when its
-    /// application waits for a single renewal. Later renewals are the periodic ones of a long-lived stream.
+    /// (`Background`). Only a stream's first renewal is `Awaited`: it may be a one-off renewal for which the
+    /// application waits. Later renewals on the same stream are usually periodic, and far from the lease's deadline.
     urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,

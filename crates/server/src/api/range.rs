@@ -92,8 +92,8 @@ struct Unsent<R> {
     /// Encoded size of the records that are not read yet. It comes from the key index, and `take` fails if the records
     /// turn out to have a different size.
     bytes: u64,
-    /// Charges the connection for the memory that `records` uses: the keys and file positions of the records to send.
-    /// This memory stays in use until the client has read the reply.
+    /// Counts the memory of `records` against the connection's memory limit until the reply is sent. That memory holds
+    /// the keys and file positions of the records.
     _held: Option<MemoryPermit>,
 }
 
@@ -148,8 +148,8 @@ impl Tail {
     }
 }
 
-/// Builds the reply to a write or a transaction. The records in it (previous values, results of ranges) are read while
-/// it is sent.
+/// Builds the reply to a write or a transaction. Such a reply can contain stored records: previous values and the
+/// results of ranges. If they are large, they are read piece by piece while the reply is sent.
 pub(super) async fn answer_fields(
     header: &ResponseHeader,
     fields: AnswerFields,

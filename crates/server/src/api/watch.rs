@@ -48,24 +48,23 @@ const WATCHERS_MAX: usize = 200_000;
 /// Estimated bytes of memory that one watcher uses here and in the store's watch hub, not counting its key range.
 const WATCHER_BYTES: usize = 640;
 
-/// Target size of a chunk, in bytes. A chunk is a batch of responses that is passed to the connection at once. The size
-/// applies to events and to the responses to the client's requests. A chunk may exceed it, for example because the
-/// events of one revision are taken together.
+/// Target size of a chunk, in bytes. A chunk is a batch of responses that is passed to the connection at once. It may
+/// exceed this size, for example if one revision has many events.
 ///
-/// The size is small for two reasons. Each slow client keeps a chunk in memory. And while a chunk is encoded, the
-/// thread serves no other client.
+/// The size is small for two reasons. The server holds a chunk in memory for each slow client. And while a thread
+/// encodes a chunk, it serves no other client.
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Maximum number of the client's requests that one poll of the stream handles. Handling this many takes well under a
 /// millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// The cost that is reported to the thread's scheduler (`turns::made`) for handling one request. The unit is the time
-/// needed to encode one byte of a reply.
+/// Estimated CPU cost of handling one request, for the thread's scheduler (`turns::made`). It takes about as long as
+/// encoding this many bytes of a reply.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// The cost that is reported to the thread's scheduler (`turns::made`) for sending one event, however small it is. The
-/// unit is the time needed to encode one byte of a reply.
+/// Estimated fixed CPU cost of sending one event, for the thread's scheduler (`turns::made`). It takes about as long as
+/// encoding this many bytes of a reply.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
@@ -91,13 +90,14 @@ struct WatchCall<B> {
     wakeup: Arc<Wakeup>,
     /// Estimated memory of each watcher, by watch id.
     sizes: BTreeMap<i64, usize>,
-    /// Charges the connection for the memory of its watchers on this stream, which is the sum of `sizes`.
+    /// Counts the memory of this stream's watchers (the sum of `sizes`) against the connection's memory limit.
     held: MemoryPermit,
     /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
     /// Timer for progress notifications. It starts with the first watcher that asks for them.
     progress: Option<Interval>,
-    /// Decides when to send extra progress notifications, which only clients that request progress often get.
+    /// Decides when to send progress notifications without being asked. Only clients that often request progress, such
+    /// as the Kubernetes API server, get them.
     eager: EagerProgress,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
@@ -112,7 +112,7 @@ struct WatchCall<B> {
     large: VecDeque<LargeEvents>,
     /// Events of the first batch in `large` that are encoded but not sent yet.
     read_ahead: Vec<Bytes>,
-    /// Charges the connection for the memory of `unsent`, `large` and `read_ahead`.
+    /// Counts the memory of `unsent`, `large` and `read_ahead` against the connection's memory limit.
     unsent_held: Option<MemoryPermit>,
     /// Set while the stream waits for the thread's round-robin scheduler (`turns::next`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
@@ -132,8 +132,8 @@ struct DeferredRequest {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
-    /// The client's auth token was issued in a state that this member had not applied yet. So the request has waited
-    /// for the member to catch up (a read barrier). That wait may have failed.
+    /// The request has waited for this member to catch up with the leader, because its auth token was newer than this
+    /// member's users and roles. The request reaches this stage even if the wait fails.
     CaughtUp,
     /// The request has waited for the operator's rate limits, and may proceed.
     Admitted,
@@ -186,8 +186,8 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
         }
         ready!(call.poll_turn(cx));
 
-        // Send pending deliveries before handling new requests, so that no event follows the cancellation of its
-        // watcher.
+        // Handle new requests only when all pending events are sent. A request may cancel a watcher, and the client
+        // must get no event of that watcher after the cancellation.
         let mut chunk = Gathered::default();
         if call.unsent.is_empty() && call.large.is_empty() {
             call.take_requests(cx, &mut chunk)?;
@@ -243,8 +243,9 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
-    /// If this thread has used up its budget for expensive work, waits until the thread's round-robin scheduler
-    /// (`turns`) picks this connection. Otherwise it is ready at once.
+    /// Keeps a busy stream from starving the thread's other connections. If the thread has done much expensive work
+    /// recently, waits until its round-robin scheduler (`turns`) picks this connection. Otherwise returns `Ready` at
+    /// once.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() && turns::are_taken() {
             self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
@@ -282,10 +283,10 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.reauthorize(chunk);
         self.send_pending(chunk, started)?;
 
-        // Charge the connection for the deliveries that stay in memory.
+        // Count the events that did not fit into the chunk against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // Watchers that get the same events share them in memory, so count only the largest batch in `large`. Add
-            // two messages of the maximum size for the events that `send_pending` keeps in `read_ahead`.
+            // The batches in `large` may share their events, so estimate their memory by the largest batch. Also allow
+            // for `read_ahead`, a buffer of encoded events that can grow to about twice the message size limit.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -418,9 +419,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         let (wait, progress) = match &outcome {
             None => {
-                // This member has not yet applied the state in which the auth token was issued, so wait until it has
-                // caught up. If that wait fails, go on anyway: the next attempt checks the token against the state that
-                // the member has by then.
+                // The auth token is newer than this member's users and roles, so wait until the member has caught up
+                // with the leader. Ignore an error of that wait, because the token is checked again afterwards anyway.
                 let request = self.request.clone();
                 (async move { request.catch_up().await.or(Ok(())) }.boxed(), Progress::CaughtUp)
             }
@@ -487,12 +487,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
-    /// Checks the permission of each watcher that has deliveries in `unsent` or `large`. If the watcher's user may no
-    /// longer read its keys, cancels the watcher and drops its deliveries.
+    /// Checks the permission of each watcher that has deliveries in `unsent` or `large`. If the watcher's user has lost
+    /// the permission to read the watched keys, cancels the watcher and drops its deliveries.
     ///
-    /// This must run after the deliveries were taken from the watch hub. The store has then applied everything up to
-    /// their newest event, including any earlier revocation of a permission. So a watcher gets no event that was
-    /// written after its user lost the permission.
+    /// Call this after taking deliveries from the watch hub, and before sending them. The check then sees every change
+    /// of permissions that preceded those events. So a watcher gets no event that was written after its user lost the
+    /// permission.
     fn reauthorize(&mut self, chunk: &mut Gathered) {
         if self.authorized.is_empty() {
             return;

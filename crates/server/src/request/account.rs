@@ -23,8 +23,8 @@ const SLOW: Duration = Duration::from_millis(100);
 /// A call counts as large if its request or reply has at least this many bytes. Like a slow call, it is added to the
 /// list of notable calls that operators can query.
 const LARGE_BYTES: u64 = 1_000_000;
-/// Maximum number of bytes of a key that are copied for the statistics. The rankings of the busiest keys keep an even
-/// shorter prefix of each key, so this limit does not affect them.
+/// Keys are truncated to this many bytes for the statistics. This does not affect the rankings of the busiest keys,
+/// which use an even shorter prefix.
 const KEY_BYTES_MAX: usize = 256;
 /// The cost of visiting one key of typical length, in the store's units of work (see its `apply::cost`). A read's work
 /// divided by this constant is an estimate of how many keys the read visited.
@@ -34,12 +34,12 @@ const KEY_WORK: u64 = 160;
 #[derive(Default)]
 pub(super) struct Notes {
     user: OnceLock<Arc<str>>,
-    /// The first key that the call names.
+    /// The first key in the request. The statistics attribute the whole call to this key.
     key: OnceLock<Bytes>,
     /// The number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
-    /// The work that the store did to answer a transaction as a read (see its `apply::cost`). Unlike `keys_touched`,
-    /// this also covers the keys that the transaction's comparisons visit.
+    /// The cost of a transaction that ran as a read, in the store's units of work (see its `apply::cost`). Unlike
+    /// `keys_touched`, this also covers the keys that the transaction's comparisons visit.
     txn_work: AtomicU64,
     /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
