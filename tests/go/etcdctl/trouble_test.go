@@ -69,7 +69,8 @@ func TestOurEtcdctlRunsOutOfTime(t *testing.T) {
 }
 
 // timeIsOver is what is said of a call that ran out of time: client and server both keep it, and whoever is first has the word.
-var timeIsOver = regexp.MustCompile(`rpc error: code = DeadlineExceeded desc = .*|context deadline exceeded|etcdserver: request timed out`)
+// A server that is first may add a guess at the cause.
+var timeIsOver = regexp.MustCompile(`rpc error: code = DeadlineExceeded desc = .*|context deadline exceeded|etcdserver: request timed out.*`)
 
 var refusedGrants = regexp.MustCompile(`(?m)^grpc_server_handled_total\{grpc_code="(?:Unavailable|DeadlineExceeded)",grpc_method="LeaseGrant",.*\} (\d+)$`)
 

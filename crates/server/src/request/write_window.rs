@@ -55,11 +55,13 @@ impl Authorized {
 mod tests {
     use super::*;
     use futures::FutureExt;
+    use tokio::task::unconstrained;
     use tokio::time::Instant;
 
-    /// Returns the permits of as many writes as enter at once.
+    /// Returns the permits of as many writes as enter at once. Tokio's budget for a task would end that early.
     fn fill(window: &WriteWindow, bytes: u64, replication_ms: u64) -> Vec<Permit> {
-        let enter = || window.enter(1, bytes, Duration::from_millis(replication_ms)).now_or_never().flatten();
+        let replication = Duration::from_millis(replication_ms);
+        let enter = || unconstrained(window.enter(1, bytes, replication)).now_or_never().flatten();
         std::iter::from_fn(enter).collect()
     }
 
