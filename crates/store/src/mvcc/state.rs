@@ -141,8 +141,8 @@ pub(crate) struct Core {
     /// A number that changes whenever `State::limits` changes, and is 0 while there are no limits. Readers use it to
     /// notice a change without taking the state's lock.
     pub(crate) limits_mark: AtomicU64,
-    /// The watchers of the v2 tree. A thread that needs both the hub's lock and the lock of `state` must lock `state`
-    /// first.
+    /// The watchers of the v2 tree. `v2_hub` has its own lock. A thread that also needs the lock of `state` must take
+    /// the lock of `state` first.
     pub(crate) v2_hub: v2::Hub,
     /// Counters of the requests to the v2 tree.
     pub(crate) v2_stats: v2::Stats,
@@ -181,9 +181,9 @@ impl Core {
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
     }
 
-    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The state's digest (a
-    /// running hash of all changes) serves as that value, since it changes whenever the limits do. The value 0 means
-    /// "no limits", so `| 1` keeps a digest from being mistaken for it.
+    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The value is 0 if there are
+    /// no limits. Otherwise it is the state's digest, a running hash that changes whenever the limits do. `| 1` makes
+    /// sure that this value is never 0.
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
@@ -344,7 +344,7 @@ impl State {
         self.alarms.iter().copied().map(Alarm::to_proto).collect()
     }
 
-    /// Returns the alarms that the cluster raised itself, sorted by member id.
+    /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.
     pub(crate) fn own_alarm_members(&self) -> Vec<AlarmMember> {
         self.own_alarms.iter().copied().map(Alarm::to_proto).collect()
     }

@@ -38,9 +38,11 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Limits the work done while the hub's lock is held. Returns whether the caller may process `events` more events,
-    /// and counts them. The check against `PROMISED_MAX` uses the count from before this call. So the first call after
-    /// locking always succeeds, and even a huge revision reaches at least one watcher.
+    /// Counts `events` more events against the limit on work under the hub's lock (`PROMISED_MAX`). Returns whether the
+    /// caller may process them.
+    ///
+    /// The call succeeds if the limit was not yet reached, however large `events` is. So even a revision with more
+    /// events than the limit can be delivered.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;

@@ -204,9 +204,9 @@ impl WatchHub {
             }
         };
 
-        // `ranges` finds the watchers of each event's key. A watcher is added to it only when the loop reaches the
-        // first revision that this watcher needs. `to_begin` is sorted in descending order, so the next watcher to add
-        // is at its end.
+        // Each watcher needs events only from its own revision on (`near.from`). It waits in `to_begin` until the loop
+        // reaches that revision. Then it moves to `ranges`, the index in which the loop looks up each event's key.
+        // `to_begin` is sorted in descending order, so that the next watcher can be popped from its end.
         let mut to_begin: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
         to_begin.sort_by_key(|near| std::cmp::Reverse(near.from));
         let mut ranges = RangeTree::default();
@@ -241,12 +241,10 @@ impl WatchHub {
         // The watchers that remain in `together` got all their events from this piece. Mark them as synced, or queue
         // them for the history after the piece.
         self.with_quietly(woken, |registry| {
-            // The filter skips a watcher whose history begins after the piece. That watcher keeps its place in line for
-            // a later read.
+            // Skip a watcher that needs only revisions after this piece. It keeps its place in line for a later read.
             //
-            // If the piece reaches the newest revision (`is_end`), there is nothing left to read, so the filter skips
-            // no watcher. This matters for a watcher that is ahead of the store, as can happen after a snapshot
-            // replaced the store: `leave_near` marks it as synced.
+            // But skip no watcher if the piece reaches the newest revision (`is_end`). All of them have then caught up,
+            // and `leave_near` marks them as synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
@@ -363,9 +361,11 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // Wait for a repair only if the store is still corrupt. If the repair has already finished, nothing would
-            // wake the watcher, so it retries below. The wake-up cannot be missed: a repair clears the `corrupt` flag
-            // before it takes the registry's lock to wake watchers, and our caller read the flag under that lock.
+            // If the store is still corrupt, the watcher waits for the repair. Otherwise the repair has finished, and
+            // the watcher retries (next arm).
+            //
+            // A waiting watcher cannot miss its wake-up. The repair first clears the `corrupt` flag, and then takes the
+            // registry's lock to wake watchers. We have held that lock since `is_corrupt` was read.
             Fate::Stuck if is_corrupt => self.set_stage(address, Stage::Stuck(from)),
             Fate::Compacted(_) | Fate::Stuck | Fate::Again => self.line_up(address, from),
         }
@@ -406,9 +406,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most `BATCH` watchers join the scan per call. If more are waiting, shorten the read so that it ends just
-        // before the revision needed by the first watcher left out. That watcher can then join in a later call. If the
-        // scan passed its revision, it would have to wait for a whole new scan.
+        // At most `BATCH` watchers join the scan per call; the others join in later calls. A watcher cannot join once
+        // the scan has passed the revision that it needs. So if any watchers are left waiting, end this read before the
+        // lowest revision that they need.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

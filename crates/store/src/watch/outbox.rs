@@ -89,9 +89,9 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// Detects a client that has stopped reading. This is a byte count, not a time: the total bytes ever queued for all
-    /// streams ([`Budget::now`]), as of when this client last read or had nothing to read. If that total grows far
-    /// beyond this value, the hub drops the queue.
+    /// Used to detect a client that has stopped reading. [`Budget::now`] counts the bytes ever queued for all streams.
+    /// This field saves that count whenever the client reads, or has nothing to read. If the count grows far beyond the
+    /// saved value, the hub drops this stream's queue.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -230,9 +230,9 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits how long the hub's lock is held. At a watcher's first event of a revision, count all events
-        // of that revision against it, or just one if only a single key is watched. This comes before the watcher's
-        // filters, because an event that is filtered out takes time as well.
+        // `budget` limits how long the hub's lock is held. Charge it once per watcher and revision: one event if the
+        // watcher watches a single key, or all events of the revision if it watches a range. Do this before applying
+        // the watcher's filters, because an event that is filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -272,9 +272,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The hub drops this queue if too many bytes are queued, over all streams, while the client reads nothing.
-            // `moved_at` is where that byte count starts. This client has read all earlier revisions, so restart the
-            // count. Otherwise one huge revision could get the queue dropped before the client can read it.
+            // The queue holds nothing older than this revision, so the client is keeping up. Record that in `moved_at`,
+            // which the hub uses to detect clients that have stopped reading. Without this update, one huge revision
+            // could make the client look stalled, and the hub would drop its queue.
             self.moved_at = budget.now();
         }
 

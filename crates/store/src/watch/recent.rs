@@ -74,8 +74,9 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache only a full piece, one that hit its limit on bytes or records before revision `to`. A shorter
-                // piece usually ends at the newest revision, so new writes soon make it incomplete for later reads.
+                // Cache the piece only if the read stopped early, at its limit on bytes or records. A piece that
+                // reaches `to` usually ends at the newest revision, and is not worth caching: later reads will need
+                // newer revisions too.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

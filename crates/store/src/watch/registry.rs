@@ -47,8 +47,8 @@ pub(super) struct Watcher {
     /// The revision of the last event that was queued for this watcher. Further events of that revision are queued even
     /// if the stream's queue is full, so that a revision is never split.
     pub(super) taking: i64,
-    /// Lets `Stream::give` recognize the first event of each revision: this is the revision of the last event that it
-    /// examined for this watcher, or 0 after a change of stage.
+    /// The revision of the last event that `Stream::give` examined for this watcher, or 0 after a change of stage.
+    /// `give` uses it to recognize the first event of each revision.
     pub(super) visiting: i64,
     /// Number of items in the stream's queue for this watcher.
     pub(super) queued: usize,
@@ -209,8 +209,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // `Stream::give` counts each revision once against the limit on work under the lock (`self.budget`), and
-        // remembers it in `visiting`. Clear that, so that the revision counts again if the new stage repeats it.
+        // At its new stage, the watcher may be offered the same revision again. Reset `visiting`, so that
+        // `Stream::give` treats that revision as new and counts the work for it in `self.budget`.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -264,9 +264,9 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // A parked watcher resumes only when its stream calls `Registry::take`, so wake the stream. Do not rely on
-        // queued events to wake it. The queue may be empty, because a watcher is also parked when the hub reaches its
-        // limit on work under the lock (`Budget::promise`).
+        // Wake the stream, because a parked watcher resumes only when its stream calls `Registry::take`. There may be
+        // no queued event that wakes the stream: a watcher can be parked even with an empty queue, if the hub has
+        // reached its limit on work under the lock (`Budget::promise`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -328,9 +328,9 @@ impl Registry {
                     }
                 });
 
-                // The history reader's thread also drops the queues of clients that have stopped reading
-                // (`sweep_stale`), so wake it from time to time. The argument 0 is no stream's id: if the hub has no
-                // such thread, the call wakes nothing.
+                // Wake the history reader's thread from time to time, so that it drops the queues of clients that have
+                // stopped reading (`sweep_stale`). The argument names a stream to wake if there is no such thread. Pass
+                // 0, which matches no stream.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }

@@ -66,11 +66,12 @@ impl WatchStream {
         self.hub.with(|registry| registry.cancel(self.id, watch_id))
     }
 
-    /// Requests a [`Delivery::Progress`].
+    /// Requests a [`Delivery::Progress`], which tells the client that all watchers of the stream have reached a
+    /// revision.
     ///
     /// If every watcher already has all its events, this call returns the reply. The caller must send it before it does
-    /// anything else with the stream. The client applies the reply to all its watchers, so a delayed reply could also
-    /// cover a newly created watcher that still lacks events.
+    /// anything else with the stream. If the caller created a watcher first, the client would wrongly conclude that the
+    /// new watcher has reached that revision too.
     ///
     /// If some events are outstanding, this call returns `None`, and [`Self::next`] returns the reply once all watchers
     /// have caught up. Requests that wait at the same time share that reply. As in etcd, there is no reply if the
@@ -116,9 +117,11 @@ impl WatchStream {
         self.next_with_large(bytes_max, &|_| false).1
     }
 
-    /// Works like [`Self::next`], but returns a watcher's events separately and not yet encoded if their total size is
-    /// large. It does so only if `takes_parts` returns true for the watch id, which means that the watcher accepts
-    /// fragmented responses. The caller must send the large events before the deliveries.
+    /// Works like [`Self::next`], but returns large batches of events separately, as `LargeEvents` that are not yet
+    /// encoded. The caller must send them before the deliveries.
+    ///
+    /// `takes_parts` tells whether the watcher with a given id accepts fragmented responses. Only such watchers get
+    /// `LargeEvents`.
     pub fn next_with_large(
         &self,
         bytes_max: usize,
@@ -154,9 +157,10 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // The events cannot be read. `stop_at` either cancels the watcher and returns `Broken`, or
-                        // makes it wait for a repair. It can do neither if the watcher has already ended (`taken.end`)
-                        // and was removed. In that case, send `Broken` here, so that the client learns of the end.
+                        // The events cannot be read. Normally `stop_at` makes the watcher wait for a repair, or cancels
+                        // it and returns `Broken`. But if `taken.end` is set, the watcher is already removed, and
+                        // `stop_at` returns `None`. The client must still learn that the watcher has ended, so send
+                        // `Broken` in that case too.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -192,9 +196,11 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // Wait for a repair only if the store is still corrupt. If the repair has already finished, nothing would
-            // wake the watcher, so it retries at once. The wake-up cannot be missed: a repair clears `corrupt` before
-            // it takes the registry's lock to wake watchers, and that lock is held here.
+            // If the store is still corrupt, the watcher waits for the repair. Otherwise the repair has finished, and
+            // the watcher retries at once.
+            //
+            // A waiting watcher cannot miss its wake-up. The repair first clears `corrupt`, and then takes the
+            // registry's lock to wake watchers. We hold that lock until the watcher is marked as `Stuck`.
             match core.corrupt.load(Acquire) {
                 true => registry.set_stage(address, Stage::Stuck(revision)),
                 false => registry.line_up(address, revision),
@@ -219,9 +225,9 @@ impl Registry {
             taken.with_previous = watcher.spec.prev_kv;
             match queued.item {
                 Item::Event { event, .. } => {
-                    // The response header normally carries the revision of the last event. If the watcher has caught up
-                    // with history and nothing more is queued for it, report the store's revision at which it caught up
-                    // (`reached`), if that is higher. etcd does the same.
+                    // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
+                    // For the watcher's last queued item, use `reached` if that is higher. `reached` is the revision
+                    // that the store had when the watcher finished reading history.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -248,9 +254,9 @@ impl Registry {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
-            // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision. In
-            // the second case a reply would do harm. After a reconnect, the client resumes all its watchers from the
-            // revision in the reply, so that watcher would get events from before its start.
+            // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
+            // The reason for the second rule: a client that reconnects restarts all its watchers from the revision in
+            // the reply. A watcher with a later start revision would get events that it did not ask for.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }
