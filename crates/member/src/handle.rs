@@ -242,8 +242,8 @@ impl MemberHandle {
 
     /// Fails callers whose deadline has passed. Runs forever.
     ///
-    /// A new caller does not have to wake this task. Its deadline is one call timeout away, and the task never sleeps
-    /// longer than that.
+    /// This task never sleeps longer than the call timeout. So it wakes in time even for a call that begins during the
+    /// sleep, and new calls do not have to wake it.
     pub async fn run_expiry(self) {
         loop {
             let now_ms = self.inner.parts.clock.now_ms();
@@ -253,7 +253,8 @@ impl MemberHandle {
         }
     }
 
-    /// Returns the cluster-wide clocks, such as the time of day, which is the median of the members' wall clocks.
+    /// Returns the cluster-wide clocks. For example, the cluster's time of day is the median of the members' wall
+    /// clocks.
     pub fn cluster_clock(&self) -> &ClusterClock {
         &self.inner.parts.cluster_clock
     }

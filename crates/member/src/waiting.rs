@@ -4,9 +4,9 @@
 //! No entry stays forever. It leaves its table when it is answered, refused or abandoned, when its deadline passes, or
 //! when the member stops. Each table is bounded, and a full table refuses new callers at once.
 //!
-//! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. All callers of a batch
-//! then run before their connections write, so a connection sends many replies with one write. If another thread woke
-//! the callers one by one, each could cost a system call for the wake-up and a separate write for its reply.
+//! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. This saves system calls
+//! in two ways. The thread is woken once per batch, not once per caller. And all callers of a batch produce their
+//! replies before any connection writes to its socket, so one write carries many replies.
 
 use crate::board::CallError;
 use crate::timeline::Timeline;
@@ -331,8 +331,10 @@ impl Waiting {
     }
 
     /// Stops further reads from sharing the read-index request `ticket`. The node thread calls this just before it
-    /// passes that request to the node. A read that begins later needs its own read index: with the shared one, it
-    /// could miss a write that was acknowledged in between.
+    /// starts to process the request.
+    ///
+    /// Once the read index is chosen, newer writes can complete. A read that begins after such a write must see it, so
+    /// that read needs a new read index.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {

@@ -44,8 +44,10 @@ impl<A: Clone + PartialEq> Addresses<A> {
     }
 
     /// Returns all addresses in the order in which to try them. `failures` counts consecutive failed attempts, and each
-    /// failure rotates the list by one. Without the rotation, an unrelated process that accepts connections at the
-    /// first address would get every attempt, and the peer would never be reached.
+    /// failure rotates the list by one.
+    ///
+    /// The rotation matters if an unrelated process listens at the first address. That process accepts every
+    /// connection, so with a fixed order the other addresses would never be tried.
     pub fn in_order(&self, failures: usize) -> Vec<A> {
         let mut all: Vec<A> = self.table.iter().chain(&self.advertised).cloned().collect();
         if !all.is_empty() {

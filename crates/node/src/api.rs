@@ -93,8 +93,8 @@ pub enum Input {
     Tick,
     /// Local callers want these commands replicated. Each command has a unique id.
     Propose(Vec<Command>),
-    /// The callers of the commands with these ids have stopped waiting. The node drops each of these commands unless it
-    /// has already proposed it or forwarded it to the leader. In that case, the node only stops retrying it.
+    /// The callers of the commands with these ids have stopped waiting. The node will not send or retry these commands.
+    /// A command that is already in the log, or on its way to the leader, may still take effect.
     GivenUp(Vec<u64>),
     /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
@@ -180,9 +180,9 @@ pub enum Input {
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is unreadable or its data differs from that of most members, so it must be replaced with another
-    /// member's store. Until then it applies no entries, unless this is the cluster's only member (see
-    /// [`crate::apply`]).
+    /// The store is unreadable, or its data differs from that of most members. It applies no entries until another
+    /// member's store replaces it (see [`crate::apply`]). Exception: in a cluster of one member, the store stays in
+    /// use.
     StoreBroken,
     /// The current list of broken records (those with a wrong checksum), which the node should fetch from other
     /// members. An empty list means that none needs repair. The driver reports the list again after each
@@ -335,7 +335,8 @@ pub struct Persist {
     pub number: u64,
     /// The new hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// The entries to append. They replace all existing entries from the index of the first one on.
+    /// The entries to append. If the log already has an entry at the first new index, that entry and all later ones are
+    /// discarded.
     pub entries: Vec<LogEntry>,
     /// If set, all existing log entries are discarded, and the log continues after this snapshot's last entry. The
     /// store has already installed the snapshot.
@@ -384,9 +385,8 @@ pub struct NodeStatus {
     pub is_learner: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
-    /// Whether linearizable reads can skip Raft's read-index round. They can if this is the cluster's only member and
-    /// its store has applied every write that a client may have seen. That includes writes acknowledged by former
-    /// members before their removal.
+    /// Whether linearizable reads can skip Raft's read-index round. This member must be the only one in the cluster.
+    /// Its store must also have applied every acknowledged write, even if a since-removed member acknowledged it.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,

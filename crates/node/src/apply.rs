@@ -10,8 +10,8 @@
 //! - The loop *stalls* when an entry needs a broken record and is only partly applied. Until the record is repaired,
 //!   the store is not checkpointed or sent, and no other entry is applied. Only tasks that deal with the damage, and
 //!   [`Task::AtOnce`], overtake the waiting entry.
-//! - The store goes into *quarantine* when it cannot be trusted. It is never checkpointed, sent or applied to again.
-//!   Committed entries wait in memory for the store that replaces it.
+//! - The store goes into *quarantine* when it cannot be trusted. It applies no more entries, and is never
+//!   checkpointed or sent again. Committed entries wait in memory for the store that replaces it.
 
 #[cfg(test)]
 mod tests;
@@ -158,8 +158,8 @@ pub struct ApplyLoop<W> {
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// Why applying has stopped: the store is damaged, or its data differs from that of most members.
-    /// [`Self::conclude`] consumes this reason, and either pauses the loop for a repair or quarantines the store.
+    /// A description of the problem that stopped the loop: the store is damaged, or its data differs from that of most
+    /// members. [`Self::conclude`] takes the value, and either pauses the loop for a repair or quarantines the store.
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
@@ -215,9 +215,8 @@ impl<W> ApplyLoop<W> {
     /// Reports two facts to the node at start-up: whether the store is broken, and whether the store holds a CORRUPT
     /// alarm for this member. The driver must call this before it applies any entry.
     ///
-    /// The node needs both facts, because the alarm can be outdated. For example, the member may have restarted after
-    /// its damaged store was replaced, but before the alarm was cleared. If the store is not broken, the node clears
-    /// the alarm.
+    /// An alarm on a healthy store is outdated, and the node clears it. Such an alarm remains if the member restarts
+    /// just after its damaged store was replaced.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -420,9 +419,11 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// The driver calls this after it has replaced the store with a snapshot. The loop notifies the node, and queues
-    /// any entries that it held back while the old store was in quarantine. The driver then applies them as for
-    /// [`Step::Apply`].
+    /// Tells the node that a snapshot has replaced the store. The driver calls this after it has installed the
+    /// snapshot.
+    ///
+    /// If the old store was in quarantine, committed entries were held back. This method queues them, and the driver
+    /// must then apply them as described at [`Step::Apply`].
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;

@@ -173,8 +173,8 @@ impl Consensus {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             batch_append: true,
-            // `has_room` enforces our limit on uncommitted bytes and needs Raft's count of them. Raft keeps that count
-            // only if it has a limit of its own, so give it one that is never reached.
+            // Raft counts uncommitted bytes only if this limit is set, and `has_room` needs that count. So set a limit
+            // that is never reached. `has_room` enforces the real limit.
             max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..raft::Config::default()
@@ -251,8 +251,9 @@ impl Consensus {
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // Report a fault only if we are the leader. On a follower, this acknowledgement can be legitimate: we may
-            // have sent the entries as the leader, crashed before we synced them, and restarted in the same term.
+            // Report a fault only if we are the leader. A follower can get such an acknowledgement without any fault:
+            // it was the leader, sent entries, and crashed before it synced them. After its restart, the
+            // acknowledgement for the lost entries arrives.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -260,12 +261,15 @@ impl Consensus {
             self.repeats.forget(from);
         }
 
-        // Make the id of a follower's read-index request unique by appending a counter. Raft calls this id the context.
-        // `next_round` strips the counter from the reply.
+        // Append a counter to the id (Raft's "context") of a follower's read-index request, so that the id is unique
+        // even if the request arrives twice. `next_round` strips the counter from the reply.
         //
-        // This prevents stale reads if a request arrives twice. Raft confirms a request when a quorum of heartbeat
-        // replies echoes its id, and also confirms all requests queued before it. If a duplicate had the same id, late
-        // replies to the original would confirm it, along with newer reads that are queued before it.
+        // Raft matches heartbeat replies to requests by id. When a quorum confirms one request, Raft also confirms all
+        // requests ahead of it in the queue. So a repeated id could cause a stale read:
+        // 1. Request A is confirmed, but one heartbeat reply for A is delayed.
+        // 2. Request B is queued, and then a duplicate of A.
+        // 3. The delayed reply confirms the duplicate, and so also B. But that reply was sent before B began, so it
+        //    does not prove that we still lead.
         if message.msg_type == MessageType::MsgReadIndex {
             if !self.is_leader() {
                 return None;
@@ -343,9 +347,11 @@ impl Consensus {
         }
     }
 
-    /// Lets this member campaign while its store is broken and applies nothing. Raft refuses to campaign while a
-    /// committed membership change is unapplied, so this function reports the committed entries as applied anyway. That
-    /// matters if only this member has the newest entries, because it may then be the only one that can win.
+    /// Lets this member campaign although its store is broken and applies no entries. If no other member has the newest
+    /// entries, this member may be the only one that can win an election.
+    ///
+    /// Raft refuses to campaign until all committed membership changes are applied. So this function tells Raft that
+    /// the committed entries are applied, although they are not.
     pub(crate) fn store_stopped(&mut self) {
         self.applied(self.handed_out);
     }

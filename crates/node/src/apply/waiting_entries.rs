@@ -33,7 +33,7 @@ impl WaitingEntries {
         if self.bytes > HELD_BYTES_MAX { Err(TooMany) } else { Ok(()) }
     }
 
-    /// Returns the held entries that the replacement store must still apply. It has applied the log up to `index`.
+    /// Returns the held entries after `index`, which is the last index that the replacement store has applied.
     pub(super) fn release(self, index: u64) -> impl Iterator<Item = CommittedEntry> {
         self.entries.into_iter().filter(move |entry| entry.index > index)
     }

@@ -1,11 +1,11 @@
 //! Suppresses a follower's redundant acknowledgements.
 //!
-//! A leader announces a new commit index with an empty append, and Raft answers every append. That answer only repeats
-//! the follower's previous acknowledgement, so this module drops it. At light load such answers would be a quarter of
-//! all messages.
+//! A leader announces a new commit index with an append that has no entries. The follower's reply acknowledges no new
+//! entry, so this module drops the reply. At light load such replies would be a quarter of all messages.
 //!
-//! This is safe even if the previous acknowledgement was lost. The leader then repeats its append after the next
-//! heartbeat. The repeated append does not raise the commit index, so the follower's answer to it is sent.
+//! A lost acknowledgement is still recovered. The leader resends its append after the next heartbeat. This time the
+//! follower already knows the commit index, and this module drops a reply only if the commit index has risen. So the
+//! reply is sent.
 
 use raft::eraftpb::{Message, MessageType};
 
