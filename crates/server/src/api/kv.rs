@@ -30,8 +30,8 @@ const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Number of the store's units of work that take about as long as encoding one byte of a reply. The thread's scheduler
-/// (`turns::made`) measures work in reply bytes, so the store's work is divided by this number.
+/// Divisor that converts the store's units of work into the units of the thread's scheduler (`turns::made`). One unit
+/// of the scheduler is the time to encode one byte of a reply.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -163,9 +163,9 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
 /// from a single revision.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
-    // Try the read only for cheap transactions: if the comparisons choose a branch that writes, the time to evaluate
-    // them is wasted. `is_cheap` runs both before and after the read barrier, because the stored data, and with it the
-    // cost, may grow during that wait.
+    // Try the read only if the transaction is cheap, because the attempt is wasted work if the transaction turns out to
+    // write. The cost depends on the stored data, which may grow while this call waits for the read barrier. So
+    // `is_cheap` runs both before and after that wait.
     let is_cheap = || {
         if !needs_allowance(operation) {
             return true;
@@ -189,8 +189,8 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     let read = read_txn(call, |reader| is_cheap().then(|| reader.begin_txn_unless_it_writes(request))?).await;
-    // Authorize the transaction again, because keys may have been attached to a lease since the first check. A put with
-    // a lease needs write permission for all keys of that lease, even if the put's branch did not run.
+    // Authorize the transaction again. If either branch has a put with a lease, the user needs write permission for all
+    // keys of that lease. Other clients may have attached more keys to the lease since the first check.
     Ok(read.ok().flatten().filter(|_| call.check(Act::Txn(request)).is_ok()))
 }
 

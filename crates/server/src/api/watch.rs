@@ -201,8 +201,9 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             }
         }
 
-        // Request an extra progress notification only if no events wait in `unsent` or `large`. The watch hub regards
-        // those events as sent, so it would report a revision whose events the client has not received yet.
+        // A progress notification tells the client that it has received all events up to some revision. The watch hub
+        // chooses that revision, and does not know that events still wait in `unsent` or `large`. So request a
+        // notification only if both are empty.
         if call.unsent.is_empty() && call.large.is_empty() && call.eager.poll_check(cx, call.sizes.len()) {
             call.request_progress(&mut chunk, Instant::now());
         }
@@ -285,8 +286,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         // Count the events that did not fit into the chunk against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // The batches in `large` may share their events, so estimate their memory by the largest batch. Also allow
-            // for `read_ahead`, a buffer of encoded events that can grow to about twice the message size limit.
+            // Count only the largest batch in `large`, because several batches may point to the same events in memory.
+            // Add twice the message size limit for the buffer `read_ahead`, which can grow to about that size.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);

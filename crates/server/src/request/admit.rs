@@ -76,9 +76,11 @@ impl Authorized {
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
-    /// Like [`Self::admit`], but takes `self` by value. Returns `Ok(self)` if the call may proceed at once. Otherwise
-    /// `Err` holds a future that resolves to `self` after the delay, or to the error that refuses the call. While the
-    /// call waits, `self` is stored in this boxed future, which keeps the caller's own future small.
+    /// Like [`Self::admit`], but takes `self` by value, so that the caller's future stays small: it need not store
+    /// `self` during a delay.
+    ///
+    /// Returns `Ok(self)` if the call may proceed at once. Otherwise returns `Err` with a future to await. That future
+    /// yields `self` after the delay, or the error that refuses the call.
     pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
@@ -126,9 +128,9 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // Collect in `ahead` the rate limits that the call must wait for. After the first such limit, add the rest
-        // without calling `try_pass`. A successful `try_pass` would charge the call to that limit now, although the
-        // call runs only later.
+        // Collect in `ahead` the rate limits that the call must wait for. A successful `try_pass` counts the call
+        // against a limit's rate, which should happen only when the call is ready to run. So once one limit delays the
+        // call, add the remaining limits without trying them. `wait_for` tries them later.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -212,8 +214,8 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Call `current` for its side effect: it drops the throttles of limits that were removed. Requests do that
-            // too, but only while some limit exists, so the throttle of the last limit would stay in memory.
+            // Free the throttles of removed limits, which is a side effect of `current`. Requests call `current` only
+            // while at least one limit exists, so they never free the throttle of the last limit.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
@@ -233,11 +235,12 @@ impl Gate {
         }
     }
 
-    /// Closes the connections of clients that the operator has blocked, to end the watches and waiting calls that they
+    /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
     /// began before the block.
     ///
-    /// A connection stays open if it was opened after the last change of the limits. Its calls are refused from the
-    /// start, and its client should receive the error that explains the block.
+    /// A connection that was opened after the last change of the limits stays open. It has no such calls, because the
+    /// block has refused them from the start. Keeping it open lets the client receive the error that explains the
+    /// block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {

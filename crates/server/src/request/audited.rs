@@ -80,8 +80,8 @@ impl Request {
 }
 
 fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_max: usize, branches: &[bool]) {
-    // `with!` decodes the message and runs `$body` on it. If decoding fails, the call was refused for that reason, and
-    // its audit line gets no details from the message.
+    // `with!` decodes the message and runs `$body` on it. If the message cannot be decoded, `$body` is skipped, and the
+    // audit line gets no details from the message.
     macro_rules! with {
         (|$request:ident: $type:ty| $body:expr) => {
             if let Ok($request) = decode::<$type>(message.clone(), method.shape(), txn_levels_max) {

@@ -106,8 +106,8 @@ impl Authorized {
         !matches!(self.who, Principal::Unidentified)
     }
 
-    /// Checks against the current users and roles whether the client may perform `act`. It need not be the act for
-    /// which the request was authorized.
+    /// Checks whether the current users and roles allow the client to perform `act`. `act` may differ from the action
+    /// for which the request was first authorized.
     pub(crate) fn check(&self, act: Act<'_>) -> Result<(), Status> {
         if !self.is_identified() {
             return self.request.authorize_applied(act).map(drop);
@@ -143,7 +143,8 @@ impl Authorized {
         let threads = if is_large { self.gate().settings.client_threads as u64 } else { 1 };
         let permit = self.gate().long_reads.acquire(self.connection().number(), threads).await;
 
-        // The thread holds the permit, because the read continues even if the client cancels the call.
+        // Move the permit to the blocking thread. If the client cancels the call, the read keeps running there, and
+        // must still count against the limit on long reads.
         let reading = tokio::task::spawn_blocking(move || (read(), permit));
         match reading.await {
             Ok((result, _permit)) => result,

@@ -19,8 +19,8 @@ type Tag = (u64, u64);
 struct State {
     /// The part of the capacity that no permit holds.
     free: u64,
-    /// The virtual time of weighted fair queueing. It measures how much capacity each active connection has been served
-    /// on average: when a request finishes, it grows by the request's amount divided by `connections.len()`.
+    /// The virtual time of weighted fair queueing: the average amount that the queue has granted per active connection.
+    /// When a request finishes, `now` grows by the request's amount divided by `connections.len()`.
     now: u64,
     /// Serial number of the latest request.
     serial: u64,
@@ -89,8 +89,8 @@ impl State {
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().amount <= self.free) {
             let waiter = first.remove();
             self.free -= waiter.amount;
-            // Sending fails if the `acquire` future is being dropped. That future already owns a `Permit`, whose `drop`
-            // adds the amount back to `free`.
+            // Ignore a failed send: it means that the request was cancelled while it waited. The amount is not lost,
+            // because dropping the request's `Permit` adds it back to `free`.
             let _ = waiter.served.send(());
         }
     }

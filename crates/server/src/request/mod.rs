@@ -186,8 +186,8 @@ impl Gate {
         }
     }
 
-    /// Returns a response header with the current revision. It needs no authorization, because etcd also sends it to
-    /// clients that it refuses.
+    /// Returns a response header with the current revision. This method needs no authorization, because etcd sends the
+    /// same header even when it refuses to create a watcher.
     pub(crate) fn newest_header(&self) -> ResponseHeader {
         self.header(self.handle.reader().revision())
     }

@@ -158,8 +158,8 @@ struct Description {
     content: String,
 }
 
-/// Decodes a request and describes it for the log. Refused requests are logged, too, so this one may contain
-/// transactions that are nested too deeply. Decoding therefore fails beyond `txn_levels_max` levels.
+/// Decodes a request and describes it for the log. The request may be invalid, because refused requests are logged too.
+/// So decoding fails if transactions are nested more than `txn_levels_max` levels deep.
 fn describe(method: Method, request: &Bytes, txn_levels_max: usize) -> Description {
     let mut content = String::new();
     let count = match method {

@@ -149,8 +149,9 @@ impl Space {
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
     fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
-        // Read `pending` before the store's size. An applied write is added to the size first, and subtracted from
-        // `pending` afterwards. In this order a concurrent write may be counted twice, but is never missed.
+        // When a write is applied, its bytes are first added to the store's size (`live_bytes`), and then subtracted
+        // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
+        // way, but is never missed.
         let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
         match quota.admits(member.reader().live_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(Reserved { space: self, bytes, is_settled: false }),

@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The capacity of a rate limit's `FairQueue` (a fair semaphore). Each delayed call acquires the whole capacity, so
-/// only one call at a time holds it and sleeps until the rate lets it pass.
+/// The capacity of the `FairQueue` (a fair semaphore) in which delayed calls wait. Each call acquires the whole
+/// capacity, so the queue acts as a lock. The call that holds the lock sleeps until the rate lets it pass.
 ///
-/// The value is large to keep rounding errors small when the queue divides it by the number of connections.
+/// The queue divides this value by the number of connections. A large value keeps the rounding error small.
 const TURN: u64 = 1 << 16;
 
 /// This member's `Throttle` for each rate limit and each ban that the operator has set.

@@ -84,12 +84,12 @@ impl V2Request {
         self.request.gate.metrics.v2_requests[usize::from(!status.is_success())].increment();
     }
 
-    /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If only v3
-    /// auth is on, the user needs the v3 role root.
+    /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If v2 auth is
+    /// off and v3 auth is on, the user needs the v3 role root.
     pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
-        // The order of these two checks matters. `accounts().enabled()` reads a key of the v2 tree, which counts as a
-        // get in the v2 statistics. While v3 auth is off, `||` skips that read, so that a request for the statistics
-        // does not change them.
+        // Check `has_v3_auth` first, so that `accounts().enabled()` is skipped while v3 auth is off. `enabled()` reads
+        // a v2 key, and each such read increments a counter in the v2 statistics. A request that only fetches the
+        // statistics should not change them.
         if !self.has_v3_auth() || self.accounts().enabled() {
             return Some(self.as_caller(Principal::Anonymous));
         }
