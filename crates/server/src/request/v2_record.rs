@@ -1,4 +1,4 @@
-//! Counts and audits a request of the v2 API when it ends, also if its client has left before that.
+//! Counts and audits each request of the v2 API when it ends, even if the client disconnected before the reply.
 
 use super::Request;
 use super::account::Ended;

@@ -73,8 +73,8 @@ impl Authorized {
 
             let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
             let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
-            // Release the permit at once, unless the command timed out and may still be applied. In that case the
-            // permit stays in `work`, whose `drop` holds it until the command is no longer in flight.
+            // Release the permit now, except after a timeout. A write that timed out may still be applied, so its
+            // permit stays in `work`. `WorkUnderWay::drop` releases it later, when the write is no longer in flight.
             if !matches!(outcome, Err(CallError::TimedOut)) {
                 work.permit = None;
             }
@@ -88,9 +88,9 @@ impl Authorized {
     /// Measures the cost of a write, and adds a margin to get its allowance: the maximum cost with which the apply loop
     /// will accept it. Then waits until the `costly_writes` queue grants a permit for that much work.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // Measuring on this thread holds up its other connections. So first wait in `turns::next`, where connections
-        // take turns at expensive work, and measure only up to `SHORT_WORK_MAX`. A write with more work is measured
-        // again on a blocking thread.
+        // This thread serves many connections, and they all wait while it measures a write. So the connections take
+        // turns (`turns::next`), and the measuring stops at `SHORT_WORK_MAX`. If the write needs more work than that,
+        // it is measured again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -106,8 +106,9 @@ impl Authorized {
 
         self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // The queue is fair between ids. Give each connection two ids, so that its light writes do not wait behind its
-        // own heavy writes. This matters if the connection comes from a proxy and carries many clients' writes.
+        // The `costly_writes` queue serves its waiting lines fairly. Each connection gets two lines, so that its light
+        // writes do not wait behind its heavy writes. This matters for a proxy, whose one connection carries the writes
+        // of many clients.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
@@ -186,9 +187,9 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // Wait for a no-op command to be applied (`probe_log`), after which the write is no longer in flight.
-            // Release the permit even if the no-op fails. The cluster then cannot replicate other writes either, so
-            // they cannot overload the apply loop.
+            // `probe_log` replicates a no-op command. Once the no-op is applied, the write is no longer in flight.
+            // If the no-op fails, release the permit anyway. Such a failure means that the cluster is not replicating
+            // commands, so new writes cannot overload the apply loop.
             let _ = member.probe_log().await;
             drop(permit);
         });

@@ -133,9 +133,9 @@ impl Source<'_> {
 
     /// Returns whether visiting a key with these versions counts as work.
     ///
-    /// In the apply loop, all members must compute the same cost. So there a key does not count if it was deleted at or
-    /// before the compact revision: background compaction removes such keys from the index, and each member may be at a
-    /// different point in that work.
+    /// Outside the apply loop, every key counts. The apply loop leaves out keys that were deleted at or before the
+    /// compact revision, because it must compute the same cost on all members. Each member removes such keys from its
+    /// index in the background, so some members may still have them while others do not.
     fn counts(self, state: &State, versions: Versions<'_>) -> bool {
         let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)

@@ -16,8 +16,8 @@ use std::ops::ControlFlow;
 /// Maximum number of keys that `check` visits to compute how much room a transaction's deletions free for its puts.
 /// Deleted keys beyond this number count as freeing no room.
 ///
-/// Without this bound, a client could keep the apply loop busy: a refused transaction deletes nothing, so each
-/// repetition would visit the same large range again.
+/// The bound protects the apply loop. A refused transaction deletes nothing, so a client can send it again and again,
+/// and `check` visits the same keys each time.
 const VISITS_MAX: usize = 10_000;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
@@ -30,9 +30,9 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
             continue;
         }
 
-        // A dry-run limit only counts the writes that exceed it, and must not cause a refusal. So dry-run limits have
-        // their own budget for visiting the keys that the write deletes. With a shared budget they could leave no
-        // visits for an enforced limit, which would then miss the freed room and refuse a write that fits.
+        // A dry-run limit only counts the writes that exceed it, and must never cause a refusal. So dry-run limits have
+        // their own budget of key visits. `exceeds` spends the budget to find out how much room the write's deletions
+        // free. An enforced limit that finds its budget used up may refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
             state.limits.0[position].hits += 1;

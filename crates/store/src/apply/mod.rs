@@ -300,8 +300,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Ends a lease that the leader found expired. The command is ignored if it entered the log in a different Raft
-    /// term than the one in which the leader checked the lease, or if the lease was renewed after that check.
+    /// Ends a lease that the leader found expired in the Raft term `request.term`. Does nothing if the command's log
+    /// entry has a different term, or if the lease was renewed after the leader checked it.
     fn expire(&mut self, request: &LeaseExpire) -> Result<ReplyBody, Failure> {
         let is_current = request.term == self.term
             && self.state.leases.get(request.id).is_some_and(|lease| lease.renewals == request.renewals);
@@ -341,8 +341,8 @@ impl<'a> Applier<'a> {
         let requested = Alarm { member_id: request.member_id, kind: request.alarm };
         let none = AlarmType::None as i32;
         let alarms = match AlarmAction::try_from(request.action) {
-            // The cluster proposed this alarm for a member, but that member was removed before the command was applied.
-            // Ignore the alarm, so that the removed member's lack of space does not block writes on the others.
+            // Ignore an automatic alarm for a member that has been removed in the meantime. For example, a NOSPACE
+            // alarm for that member would block writes on all remaining members.
             Ok(AlarmAction::Activate)
                 if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
             {
@@ -423,8 +423,10 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Sets the clock by which v2 keys expire to `time_ns`, the time in the command that is being applied. Does nothing
-    /// below feature level 3, where that time may come from any member's wall clock and not only from the leader.
+    /// Sets the v2 clock, by which v2 keys expire, to `time_ns`, the timestamp of the current command.
+    ///
+    /// Does nothing below feature level 3. At those levels the timestamp may come from any member's wall clock, and the
+    /// v2 clock must follow only the leader.
     fn note_v2_time(&mut self, time_ns: i64) {
         if self.state.feature_level >= FeatureLevel::V0_3 {
             self.state.v2.time_ns = time_ns;
@@ -451,9 +453,10 @@ impl<'a> Applier<'a> {
         ReplyBody::V2(Box::new(answer))
     }
 
-    /// Removes the v2 keys and folders whose deadline has passed at `request.time_ns`, a reading of the leader's clock.
-    /// Each key's current deadline is used, so a TTL that was extended after that reading is respected. The command is
-    /// ignored if it entered the log in a different Raft term than the one in which the leader read its clock.
+    /// Removes the v2 keys and folders whose deadline has passed at `request.time_ns`.
+    ///
+    /// The leader read that time from its clock in the Raft term `request.term`. If the command's log entry has a
+    /// different term, nothing is removed. A key also stays if its deadline has since been moved past that time.
     fn expire_v2(&mut self, request: &V2Expire) -> ReplyBody {
         if request.term == self.term {
             self.note_v2_time(request.time_ns);
@@ -506,9 +509,9 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // An alarm must not refuse `V2Shift`. The leader proposes it when it resets the clock by which v2 keys expire,
-        // and the command moves all their deadlines by the same amount. The leader uses the new clock even if the
-        // command fails, so a refusal would make the keys expire at the wrong time.
+        // `V2Shift` stays allowed. The leader adjusts the clock by which v2 keys expire, and proposes this command to
+        // move all deadlines by the same amount. If an alarm refused the command, the clock would move without the
+        // deadlines, and keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)

@@ -1,7 +1,7 @@
 //! Counts the commands of a log entry by kind, for metrics.
 //!
-//! The names become metric labels, so they match etcd's, which dashboards expect. Kinds that etcd lacks have their own
-//! names.
+//! Each kind's name becomes a metric label. If etcd has the same kind, we use etcd's name, because dashboards expect
+//! it.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::command::Operation;

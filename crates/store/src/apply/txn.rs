@@ -76,8 +76,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
-                // deletes that key. This case is rare: request validation refuses a transaction that deletes and puts
-                // the same key, except (as in etcd) if the deleted range extends to the end of the key space.
+                // deletes that key. Request validation already refuses most transactions that delete and put the same
+                // key. But as in etcd, it misses a deletion whose range extends to the end of the key space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }

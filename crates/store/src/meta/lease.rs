@@ -38,11 +38,12 @@ pub(crate) struct Renewal {
 #[derive(Debug, Default)]
 pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
-    /// Keys that refer to a nonexistent lease, grouped by lease id. No set in the map is empty.
+    /// Keys that refer to a nonexistent lease, grouped by lease id. Data imported from etcd may contain such keys.
     ///
-    /// Data imported from etcd may contain such keys. If a lease with that id is granted later, `grant` attaches the
-    /// keys to it. Otherwise members would diverge, because a member that restarts attaches every key to the lease
-    /// named in its record. The map is not persisted; loading the store rebuilds it.
+    /// If a lease with that id is granted later, `grant` attaches the keys to it. This keeps all members equal: a
+    /// member that restarts after the grant also attaches these keys, because their records name the lease.
+    ///
+    /// No set in the map is empty. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The sequence number of the latest grant or renewal of any lease.
     count: u64,

@@ -23,8 +23,8 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Limiting only
 /// the keys per step would not be enough, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
-/// A compaction hashes the history for HashKV before it prunes old versions. If more compactions than this are queued,
-/// only this many of the newest compute their hash, and the older ones skip it.
+/// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
+/// longer, its oldest compactions skip the hash.
 const HASHES_MAX: usize = 16;
 
 /// The pending work of one compaction command.
@@ -49,9 +49,9 @@ struct Pruning {
     is_at_end: bool,
     /// Records that were pruned from the index but are not yet marked dead (no longer needed on disk).
     ///
-    /// The records of each key must be marked oldest first, because a restart skips the records that the last
-    /// checkpoint lists as dead. If a key's deletion were marked before the put that precedes it, a restart could load
-    /// only the put, and the key would come back.
+    /// The records of each key must be marked oldest first, so that a deleted key cannot come back. A checkpoint may
+    /// save the marks at any point, and a restart skips the marked records. If only a key's deletion were marked, the
+    /// restart would still load the key's older put.
     ///
     /// A crash may lose this queue. The records are then pruned again after the restart.
     dead: VecDeque<Location>,
@@ -162,7 +162,8 @@ impl Compaction {
         }
         if self.rewrite {
             self.rewrite = match rewrite(core, log, bytes_max) {
-                // The rewrite found a broken record. Stop rewriting; `Store::renew` starts it again after the repair.
+                // The rewrite found a broken record, so stop. Once the record is repaired, `Store::renew` restarts the
+                // rewrite.
                 Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => {
                     core.broken(&error);
                     false

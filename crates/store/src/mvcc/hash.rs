@@ -59,11 +59,11 @@ pub(crate) struct HashRun {
     bump_marker: Option<i64>,
 }
 
-/// A search for any record that a compaction at the hashed revision would keep. If there is none, etcd hashes a
-/// different set of records; see `HashRun::reference`.
+/// Finds out whether a compaction at the hashed revision would keep at least one record. etcd's hash depends on the
+/// answer; see `HashRun::reference`.
 ///
-/// Such a record belongs to a key that exists at that revision. If `deletions` is set, a key that was deleted at
-/// exactly that revision also counts. The search runs in steps, because it may have to skip many deleted keys.
+/// The answer is yes if any key exists at that revision. If `deletions` is set, a key that was deleted at exactly that
+/// revision also counts. The search runs in steps, because it may have to skip many deleted keys.
 struct Search {
     deletions: bool,
     /// The key at which the next step starts.
@@ -103,11 +103,11 @@ impl HashRun {
         deletions: bool,
         checksums: Checksums,
     ) -> Self {
-        // etcd hashes different old records if a compaction at `revision` would keep no record at all. A `Search`
-        // checks for that case, unless one of these shortcuts applies:
-        // - The store was never compacted, so there are no old records to filter.
-        // - A record is known to be kept: a key exists at `revision`, or a restore with `--bump-revision` wrote an
-        //   empty marker record.
+        // etcd's hash has a special case: a compaction at `revision` would keep no record (see the field `reference`).
+        // A `Search` tests for this case. No search is needed if:
+        // - The store was never compacted. The special case only affects records up to the compact revision.
+        // - A key is known to exist at `revision`.
+        // - A restore with `--bump-revision` wrote an empty marker record, which counts as an existing key.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;

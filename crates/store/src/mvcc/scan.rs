@@ -31,8 +31,8 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// Estimated memory overhead in bytes for each key in a sort by value, on top of the key's record. `in_turns` also
-/// derives a CPU estimate from it: reading one record costs `8 * VALUED_HIT_BYTES` units of work plus its length.
+/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. The estimate of
+/// the sort's CPU time in `in_turns` also uses this constant.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
