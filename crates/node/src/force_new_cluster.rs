@@ -42,8 +42,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     recovered.entries.truncate(end.unwrap_or(usize::MAX));
     let last = recovered.start.index + recovered.entries.len() as u64;
 
-    // Find the members to remove: every id in the store's membership or in an unapplied membership change. Some may not
-    // be members. That does no harm, because the removal of a non-member has no effect.
+    // Find the members to remove: every id in the store's membership or in an unapplied membership change. The set may
+    // include ids that are not members, but removing such an id has no effect.
     let mut others: BTreeSet<u64> = store.members.iter().map(|member| member.id).collect();
     let conf_state = &store.conf_state;
     let mut is_voter = conf_state.voters.contains(&id);
@@ -77,8 +77,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     // Build the entries: end the joint configuration if there is one, promote this member if it is a learner, and
     // remove all other members.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // `is_joint` stays set even if an unapplied entry already ends the joint configuration. The log then gets a second
-    // such entry, which has no effect.
+    // An unapplied entry may already end the joint configuration, which `is_joint` does not take into account. That is
+    // harmless, because a second entry that ends it has no effect.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));

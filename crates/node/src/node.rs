@@ -53,8 +53,8 @@ pub struct Node {
     ticks: u64,
     /// The time at which the newest input was handled, on this member's steady clock, ms.
     now_ms: u64,
-    /// The term in which this process started. The node drops commands that a follower forwarded in that term or an
-    /// earlier one, because it may have proposed them already before the restart.
+    /// The term in which this process started. If a follower forwarded commands in this term or an earlier one, the
+    /// node drops them: this member may already have proposed them before it restarted.
     start_term: u64,
     role: Role,
     last_leader: u64,
@@ -390,9 +390,9 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // If the old status had `is_newest` set, publish the new status before all other effects. The flag means
-            // that the cluster has no other member, so client threads serve linearizable reads without a read-index
-            // round. If a member has just been added, they must stop that before this node sends it any message.
+            // While the published status has `is_newest` set, client threads assume that this is the only member, and
+            // serve linearizable reads without a read-index round. That shortcut must end before the node sends any
+            // message to a newly added member. So if the flag was set, publish the new status before all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -444,8 +444,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // Resume forwarding commands to the leader, in case a rejection by the leader has paused that. Then fail the
-        // commands and reads that have waited too long.
+        // Forwarding pauses when the leader rejects forwarded commands. End any such pause. Then fail the commands and
+        // reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
@@ -487,10 +487,9 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // This leader stepped down because it heard from no quorum for an election timeout. Clients could not
-                // renew leases during that time, so move `led_ms`, the last time at which they could, back by that
-                // timeout. Once there is a leader again, all leases are extended by the time since `led_ms` (see
-                // `note_leader` and `recover_leases`).
+                // This leader stepped down because it heard from no quorum for an election timeout. So lease renewals
+                // stopped working one election timeout ago. Move `led_ms`, the last time at which they worked, back to
+                // that moment. Once there is a leader again, all leases are extended by the time since `led_ms`.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {

@@ -108,17 +108,16 @@ impl Consensus {
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();
         } else {
-            // Skip Raft's tick, which could start a campaign, but still advance its election timer. The timer counts
-            // the ticks since the leader's last message, and Raft grants no votes until it reaches the election
-            // timeout. If it stood still, this member could not help to replace a dead leader.
+            // Skip Raft's tick, which could start a campaign. But keep Raft's election timer running, so that this
+            // member can vote if the leader dies: Raft grants no votes until the timer shows that the leader has been
+            // silent for an election timeout.
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
         }
     }
 
-    /// Returns whether the leader lease ends by the next tick. The leader lease is Raft's name for the election timeout
-    /// that follows the leader's last message. During this time a follower refuses to vote. It is unrelated to clients'
-    /// leases.
+    /// Returns whether the leader lease ends by the next tick. After each message from the leader, a follower refuses
+    /// to vote for one election timeout. Raft calls that period the leader lease. It is unrelated to clients' leases.
     pub(crate) fn is_leader_lease_ending(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()

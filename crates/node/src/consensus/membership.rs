@@ -123,9 +123,9 @@ impl Consensus {
         Payload::Members { verdict, change }
     }
 
-    /// Steps down if this member leads or campaigns but has been removed from the configuration. That happens if it is
-    /// elected while its own removal is in the log but not yet applied. It must not stay leader or candidate, because
-    /// Raft then expects to find it in the table of replication progress (`prs`), which lists only members.
+    /// Steps down if this member is a leader or candidate but has been removed from the configuration. That happens if
+    /// it campaigns while its own removal is in the log but not yet applied. Raft requires a leader or candidate to be
+    /// in its table of replication progress (`prs`), and a removed member is not.
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower && raft.prs().get(self.id).is_none() {

@@ -179,15 +179,15 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // After the leader computed this deadline, the lease ended, or was renewed through the log, or was granted
-            // again. The deadline may be outdated, so it may extend the lease but must not shorten it.
+            // This deadline is for an older state of the lease: the local store has since applied a renewal, a new
+            // grant or the end of the lease. So the deadline may extend the lease but must not shorten it.
             self.extend(now_ms, id, remaining_ms);
         }
     }
 
-    /// Prunes `ahead`, which holds deadlines that arrived from the leader before the local store applied the lease's
-    /// grant. Drops a deadline once it has passed or the store has applied the grant. Otherwise the map would grow
-    /// without bound while the store hangs.
+    /// Prunes `ahead`, so that it does not grow without bound while the store hangs. `ahead` holds the leader's
+    /// deadlines for leases whose grant the local store has not applied yet. A deadline is dropped once it has passed,
+    /// or once the store has applied the grant.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }

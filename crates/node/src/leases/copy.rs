@@ -1,9 +1,8 @@
 //! A follower's side of deadline replication: applies the leader's updates, and reports its deadlines to a new leader.
 //!
-//! A follower's set of deadlines is its *copy*. The copy has a random name that changes with each restart, and every
-//! update from the leader carries the name of the copy that it is for. The follower applies updates only in sequence,
-//! and only if the name matches. Otherwise a delayed update from before a restart could undo a renewal that this member
-//! has acknowledged.
+//! A follower's set of deadlines is its *copy*. The follower applies updates only in sequence, so that a delayed update
+//! cannot undo a newer renewal. A restart loses the position in that sequence. So the copy gets a new random name at
+//! each start, and each update names the copy that it is for. The follower ignores updates for any other name.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};

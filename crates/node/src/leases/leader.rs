@@ -181,9 +181,9 @@ impl LeaseLeader {
             self.changing.remove(&change);
         }
 
-        // The store has applied the proposed expiries. If one had no effect, for example during a CORRUPT alarm, its
-        // lease still exists. A short new deadline makes the leader propose that expiry again. `extend` ignores leases
-        // that are gone.
+        // Once the store has applied the `LeaseExpire` commands, schedule a retry for any that had no effect, for
+        // example during a CORRUPT alarm. A lease that still exists gets a short new deadline, after which the leader
+        // proposes its expiry again. `extend` ignores the leases that did end.
         if self.expiring_index <= index {
             for id in std::mem::take(&mut self.expiring) {
                 clocks.extend(now_ms, id, EXPIRY_RETRY_MS);
@@ -193,8 +193,8 @@ impl LeaseLeader {
         self.arrived.append(&mut self.blocked);
     }
 
-    /// Returns whether this leader waits for the store to apply more entries: either to serve a blocked request, or to
-    /// finish its pending `LeaseExpire` commands so that it can propose more.
+    /// Returns whether this leader waits for the store to apply more entries. It waits while a request is blocked, and
+    /// while its proposed `LeaseExpire` commands are not applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }
@@ -214,8 +214,8 @@ impl LeaseLeader {
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
             // The request also waits if a `LeaseExpire` command for this lease is committed but not applied. A renewal
-            // waits even if that command is only proposed. Otherwise the command could end the lease after the client
-            // was told that it is renewed.
+            // waits even for an uncommitted `LeaseExpire`, which could still commit and end the lease just after the
+            // client was told that the renewal succeeded.
             let is_expiring = self.expiring.contains(&id) && (renews || self.expiring_index <= commit);
             if is_changed || is_expiring {
                 if self.blocked.len() < max {

@@ -122,8 +122,9 @@ impl Node {
         }
     }
 
-    /// Schedules a campaign shortly after start-up, instead of after a full election timeout. This does not disturb an
-    /// existing leader: its followers ignore the pre-vote request, and its heartbeat cancels further campaigns.
+    /// Schedules a campaign shortly after start-up, instead of after a full election timeout. This is harmless if the
+    /// cluster already has a leader: the other members ignore the pre-vote request, and this member stops campaigning
+    /// when it receives the leader's heartbeat.
     pub(super) fn begin_early_election(&mut self) {
         if self.config.early_election {
             self.failover.campaign_in_ticks = Some(EARLY_ELECTION_TICKS + self.failover_rank());

@@ -131,10 +131,10 @@ impl Node {
 
     /// Restarts a leadership transfer that has timed out, if the successor `to` is still likely to take over.
     ///
-    /// Raft aborts a transfer after one election timeout, and the leader then resumes appending entries. A slow
-    /// successor may begin its election just at that moment. Its higher term would depose the leader, but it would lose
-    /// the election because it lacks the new entries. Restarting the transfer prevents this, because a leader appends
-    /// nothing during a transfer.
+    /// Raft aborts a transfer after one election timeout, which is dangerous if the successor is merely slow. After the
+    /// abort, the leader appends new entries. The successor then campaigns, and its higher term deposes the leader. But
+    /// the successor lacks the new entries, so it loses the election and the cluster has no leader. Restarting the
+    /// transfer prevents this, because a leader appends nothing during a transfer.
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());

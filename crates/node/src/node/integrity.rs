@@ -169,8 +169,8 @@ impl Node {
     /// Returns whether this member leads and no other member could supply a replacement store. That is so if there are
     /// no other members, or if all of them are reachable but so far behind that they need a snapshot themselves.
     ///
-    /// A new leader may look like the only member while its log holds an uncommitted entry that adds another one. So it
-    /// trusts an empty list of other members only after it has committed an entry in its own term.
+    /// A new leader's member table may be incomplete, because an entry that adds a member may still be uncommitted. So
+    /// the leader concludes that there are no other members only after it has committed an entry in its own term.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()

@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Lease renewals are kept only in memory, so a restarted member may have forgotten some. `LeaseCopy::new`
-        // records that doubt. A member that starts for the first time after an import from etcd has forgotten nothing.
-        // Only at that start can a record have `remaining_s`, the time that the lease had left in etcd.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has lost some. The exception
+        // is the first start after an import from etcd, when the member has never run. Only freshly imported records
+        // have `remaining_s` (the time that the lease had left in etcd), so that field identifies this case.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -71,8 +71,8 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // Perhaps the cluster had a leader all along, and only this member was cut off. The extension above was
-            // then wrong. So ask the leader for all its deadlines, which overwrite the local ones.
+            // The extension is wrong if the cluster had a leader all along and only this member was cut off. To correct
+            // that case, ask the leader for all its deadlines, which overwrite the local ones.
             self.leases.copy.request_all();
         }
     }
@@ -181,7 +181,7 @@ impl Node {
     }
 
     /// Processes the renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
-    /// followers. A client gets its reply only after a quorum has acknowledged the deadlines on which the reply rests.
+    /// followers. A client gets its reply only after a quorum has the deadline that the reply reports.
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
         leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
@@ -225,9 +225,9 @@ impl Node {
     /// Returns whether a quorum of the current voters has every acknowledged renewal. Membership changes wait until
     /// this holds.
     ///
-    /// A new leader collects the deadlines from one quorum. It finds a renewal only if that quorum overlaps the quorum
-    /// that stored the renewal. Quorums are sure to overlap across one membership change, but not across two. So all
-    /// renewals must reach a current quorum before each change.
+    /// The wait keeps renewals from being lost in an election. A renewal is stored on a quorum, and a new leader
+    /// collects deadlines from a quorum, so the two quorums must share a member. They are sure to share one if at most
+    /// one membership change lies between them. After two changes they may not.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
