@@ -16,9 +16,10 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// New commands are refused while more than this many committed commands wait to be applied. The value equals the
-/// capacity of the queue of unproposed commands (`NodeConfig::waiting_max`). That queue can fill during a disk stall,
-/// and its commands then commit all at once. With a lower limit, each such burst would cause refusals.
+/// New commands are refused while more than this many committed commands wait to be applied.
+///
+/// During a disk stall, up to `NodeConfig::waiting_max` commands queue up. When the disk recovers, they all commit at
+/// once. This limit has the same value, so that such a burst causes no refusals.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// Size of the committed but unapplied entries above which new commands are refused, bytes.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -31,8 +32,9 @@ const FORWARDED_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of waiting membership changes.
 const CHANGES_MAX: usize = 64;
 
-/// Maximum number of runs (processes) per member for which the highest `Forward` sequence number is remembered. That
-/// number is used to detect duplicate messages. It is kept per run because it starts over when the sender restarts.
+/// Maximum number of runs (processes) that are remembered for each other member. To detect duplicate `Forward`
+/// messages, this member stores the highest sequence number that it has received. It needs one number for each run,
+/// because a sender's sequence starts over when the sender restarts.
 const PROCESSES_MAX: usize = 64;
 
 /// Identifies one run of a member, from start to exit. `id` is random. `incarnation` normally grows with each start,
@@ -203,8 +205,8 @@ impl Proposals {
     /// Queues the commands that another member forwarded, unless the message may be a duplicate. `leads` says whether
     /// this member is the leader of the term in which the message was sent.
     ///
-    /// `since_term` is the Raft term at the start of this process. A message from that term or an earlier one is
-    /// dropped: this member may have proposed its commands before the restart, and would not remember that.
+    /// `since_term` is the Raft term in which this process started. A message from that term or an earlier one counts
+    /// as a possible duplicate, because this member's previous process may have received it too.
     pub(crate) fn add_forwarded(
         &mut self,
         now_ms: u64,
@@ -454,8 +456,8 @@ impl Proposals {
     /// The first committed entry of a new term shows that the uncommitted commands of earlier terms are lost: Raft will
     /// never commit them. These commands return to the front of the queue for a retry.
     ///
-    /// Membership changes are not retried. The earlier leader may have refused the change, and that refusal may still
-    /// be on its way. The caller could then be told of a failure while the retry succeeds.
+    /// Membership changes are not retried, because the old leader's refusal may still be on its way. The caller would
+    /// get that refusal even if the retry succeeded.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
@@ -529,10 +531,11 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether [`Self::applied`] should be called as soon as the store applies entries, rather than with some
-    /// delay. It is urgent in two cases. If the backlog of unapplied batches is over half its limit, an outdated count
-    /// could cause needless refusals. And a queued membership change cannot be proposed until the node knows that the
-    /// previous one is applied.
+    /// Returns whether [`Self::applied`] must be called without delay when the store applies entries. There are two
+    /// cases:
+    ///
+    /// - The backlog of unapplied batches is over half its limit. An outdated count could cause needless refusals.
+    /// - A membership change is queued. It cannot be proposed until the previous change is known to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
             || self.backlog_bytes > BACKLOG_BYTES_MAX / 2

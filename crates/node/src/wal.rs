@@ -126,8 +126,8 @@ impl Recovered {
     /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
     /// entry's index and term.
     ///
-    /// `received_index` is the index at which the store was received from another member as a snapshot, or 0. If the
-    /// store has applied nothing since then, the log may lack the entry.
+    /// `received_index` is the index of the snapshot that the store received from another member, or 0 if there was
+    /// none. If the store is still at that index, the log need not contain the entry.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -266,9 +266,11 @@ impl Wal {
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
 
-    /// Deletes the damaged segments and all older ones, if a store at `applied_index` needs none of them. Then returns
-    /// a description of the damage in `Ok`, or `Ok(None)` if there was no damage. If the store needs one of those
-    /// segments, deletes nothing and returns the description in `Err`.
+    /// Deletes the damaged segments and all older ones, if the store no longer needs them. `applied_index` is the
+    /// store's last applied entry.
+    ///
+    /// Returns the damage that was removed, or `None` if the log is intact. Fails without deleting anything if the
+    /// store still needs one of those segments.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -378,8 +380,8 @@ impl Wal {
     /// backup (see [`Self::hold`]), kept as a spare for reuse, or deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // Remove nothing while the active segment is still empty. Recovery needs Raft's hard state and the last entry's
-        // index and term. Until the first frame of the active segment repeats them, only older segments have them.
+        // Keep all old segments until the active segment has its first frame. That frame repeats Raft's hard state and
+        // the last entry's index and term. Without it, recovery can find these values only in the old segments.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to

@@ -28,9 +28,8 @@ pub fn is_append(message: &PeerMessage) -> bool {
 
 /// Returns whether the message is bulk data: commands, log entries, or store records for a repair.
 ///
-/// A member has two connections to each peer. Bulk messages use one of them, because they may be large, and those with
-/// commands or entries must stay in order. All other messages are small or rate-limited. They use the other connection,
-/// so that they do not wait behind bulk data.
+/// A member has two connections to each peer. Bulk messages may be large, so they get a connection of their own and do
+/// not delay the other messages. All bulk messages use the same connection, which keeps commands and entries in order.
 pub fn is_bulk(message: &PeerMessage) -> bool {
     is_append(message) || matches!(message.kind, Some(Kind::Forward(_) | Kind::RecordsReply(_)))
 }

@@ -26,8 +26,8 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it hands over, when a membership change is replacing it with a promoted learner.
-/// The delay lets the learner find out that it is now a voter, since only a voter can campaign.
+/// Ticks that a leader waits before it transfers leadership, when a promoted learner is replacing it. The learner needs
+/// this time to hear of its promotion. It cannot campaign until it knows that it is a voter.
 const JOINT_TICKS: u64 = 2;
 /// A learner may be promoted once its last log index is at least this many tenths of the leader's last index. etcd uses
 /// the same threshold.

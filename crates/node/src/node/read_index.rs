@@ -44,9 +44,9 @@ impl Node {
 
     /// Sends a read-index request. The leader answers it after a round of heartbeats shows that it still has a quorum.
     ///
-    /// Every request, even a retry, gets a new id (its context), which the heartbeats and their replies carry. With a
-    /// reused id, a delayed reply to the first attempt would count for the retry. Raft would then also confirm all
-    /// requests queued before the retry, including ones newer than that reply. Their reads could return stale data.
+    /// Every request, even a retry, gets a new id (its context), which the heartbeats and their replies carry. If ids
+    /// were reused, a delayed reply to an old heartbeat could pass for a reply to a new one. A deposed leader could
+    /// mistake such replies for a quorum, and serve stale reads.
     fn ask_round(&mut self) {
         self.context_counter += 1;
         let context = self.context(self.context_counter);

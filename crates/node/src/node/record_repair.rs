@@ -4,8 +4,7 @@
 //! knows which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
 //! Giving up is costly: the store goes into quarantine, and serves nothing until another member's store replaces it. So
-//! the member keeps trying while it knows no leader. Its requests may then be failing only because of a partition, and
-//! the cluster may need this member as its next leader.
+//! a member never gives up while it knows no leader. It may be partitioned from members that have good copies.
 
 use super::Node;
 use crate::api::Effect;

@@ -71,8 +71,8 @@ impl Node {
     /// Returns whether the disk or the store lags so much that more log entries would only fill memory. The member then
     /// accepts no new entries. This cannot deadlock, because the disk and the store catch up without new entries.
     ///
-    /// Entries that wait for a broken store to be replaced do not count as lag. [`crate::apply`] limits their memory,
-    /// and the quorum may need this member to keep acknowledging entries.
+    /// A broken store does not count as lagging. It applies nothing until it is replaced, but the quorum may need this
+    /// member to keep acknowledging entries. [`crate::apply`] limits the memory of the entries that pile up meanwhile.
     pub(super) fn is_overloaded(&self) -> bool {
         let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
         self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
@@ -89,9 +89,9 @@ impl Node {
             self.hard_state_unwritten = Some(hard_state);
         }
         if self.durable_term < self.hard_state.term && self.consensus.is_leader() {
-            // A sole voter becomes the leader before its new term is on disk. After a crash at this point, it could
-            // lead the same term again and append different entries. So hold back all its messages, such as appends to
-            // learners, until the term is on disk.
+            // A sole voter becomes the leader before its new term is on disk. Hold back its messages until the term is
+            // durable. Without this wait, it could send entries to a learner, crash, and forget the term. It would lead
+            // that term a second time, and could send different entries with the same index and term.
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
@@ -104,9 +104,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // Pass the entries in `applies_held` to the store now, because they precede the snapshot. `hand_out`
-                // held them back until their commit index is on disk, so that a crash cannot undo them. That wait is no
-                // longer needed: the snapshot includes their effects, and installing it makes them durable.
+                // The entries in `applies_held` precede the snapshot, so the store must get them first. They were
+                // waiting for their commit index to reach the disk, so that a crash cannot undo them. They can skip
+                // that wait, because installing the snapshot makes their effects durable.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -173,9 +173,9 @@ impl Node {
     /// Passes committed entries to the store. A membership change, and every entry after it, waits until the commit
     /// index is durable on this member.
     ///
-    /// The reason is that a removed member shuts down for good once another member has applied its removal. If that
-    /// other member then crashed and forgot that the removal is committed, it would restart with the old voters, and
-    /// could wait forever for the removed member's vote.
+    /// The wait prevents this sequence: Member A applies the removal of member B. B learns of that and shuts down for
+    /// good. A crashes before its commit index is on disk, and restarts with B still among the voters. A may now wait
+    /// forever for B's vote.
     fn hand_out(&mut self, entries: Vec<CommittedEntry>, changes_members: bool) {
         if changes_members {
             self.applies_held.push_back(HeldEntries { write_number: self.write_number, entries });
@@ -223,9 +223,8 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Report the store's applied index to Raft again. `Consensus::applied` caps it at the end of the durable log,
-        // so Raft may still have a lower index. This happens, for example, when the store has installed a snapshot that
-        // the log records only with this write.
+        // Raft's applied index cannot pass the end of the durable log, so it may lag behind the store's. The durable
+        // log has just grown, so let Raft catch up.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -246,9 +245,9 @@ impl Node {
     /// Lets `trim` drop the log entries that were kept for followers that catch up from a snapshot. Runs once per tick.
     ///
     /// Such a follower needs the entries after its snapshot, and a `Pin` keeps them in memory. The pin is removed when
-    /// the follower has all entries that were committed one tick ago, has left the cluster, or has been silent for two
-    /// election timeouts. The entries after a newly built snapshot, which may not have been sent yet, are also kept
-    /// for two election timeouts.
+    /// the follower has caught up, has left the cluster, or has been silent for two election timeouts.
+    ///
+    /// A newly built snapshot may have no receiver yet. The entries after it are kept for two election timeouts.
     pub(super) fn unpin_snapshots(&mut self) {
         let consensus = &self.consensus;
         let ticks = self.ticks;
@@ -276,9 +275,10 @@ impl Node {
     }
 }
 
-/// Returns the log that the node starts with, which is normally the recovered log. That log lacks the store's last
-/// applied entry if the member crashed between installing a snapshot and recording it in the log. The result is then an
-/// empty log that starts after that entry.
+/// Returns the log that the node starts with: the recovered log, if it contains the store's last applied entry.
+///
+/// If it does not, returns an empty log that starts after that entry. This happens when the store installed a snapshot,
+/// and the member crashed before it recorded the snapshot in the log.
 pub(super) fn log_of_store(log: Recovered, store: &Position) -> StartLog {
     assert!(
         log.start.index <= store.applied_index,

@@ -154,9 +154,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // The commit index in the log can lag behind `applied`, although every applied entry is committed. So
-                // raise `committed` to `applied`. This is safe only at the end of the log: until then, an unread frame
-                // could still replace an entry in `self.entries`.
+                // Every applied entry is committed, even if the commit index in the log lags behind. So raise
+                // `committed` to `applied`. This is safe only now that the whole log is read. While frames are
+                // unread, one of them may still replace an entry in `self.entries`.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -185,8 +185,8 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Skips a gap in the log, so that reading continues after the entry `index`. Drops the entries that were read but
-    /// not returned yet, because a new leader may have replaced them within the gap.
+    /// Skips a gap in the log, so that reading continues after the entry `index`. Also drops the buffered entries. They
+    /// may be outdated, because the missing part of the log may have overwritten them.
     fn continue_after(&mut self, index: u64) {
         if index >= self.next || !self.entries.is_empty() {
             self.entries.clear();
@@ -213,10 +213,9 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // This record says that the previous segment ended with the entry `index`, but the reader expected
-                    // another entry. If the writer deleted segments before they were read, `continue_after` skips the
-                    // gap. The mismatch also occurs after a `seek` to the middle of a segment. In that case,
-                    // `continue_after` does nothing.
+                    // The previous segment ended with the entry `index`, which is not the last entry that was read.
+                    // There are two causes. If the writer deleted unread segments, `continue_after` skips the gap. If
+                    // reading starts mid-segment after a `seek`, there is no gap and `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }

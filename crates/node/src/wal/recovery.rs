@@ -99,8 +99,8 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// If `recovered` reaches the end of the log, this is the sequence number of its first segment. It is `None` if
-    /// recovery stopped at the damage or found nothing usable.
+    /// The sequence number of the first segment in `recovered`. It is `None` if `recovered` ends at the damage, or if
+    /// nothing was usable.
     pub(super) first_sequence: Option<u64>,
 }
 
@@ -304,8 +304,8 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 /// Only format version 1 needs this check. Its frames do not start with a secret random number, so an old client value
 /// in a reused segment file can look like a frame.
 ///
-/// A real end mark (a frame numbered `SUCCEEDED`) directly follows the last frame. For any other real frame, `distance`
-/// must leave room for the headers of the frames before it, numbered `next_frame..number`.
+/// A real end mark (a frame numbered `SUCCEEDED`) lies at distance 0. Any other real frame comes after the frames
+/// `next_frame..number`, so at least their headers must fit into `distance`.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -313,9 +313,9 @@ fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
 
 /// Rewrites and syncs the last valid frame, and cuts off a torn frame after it.
 ///
-/// A sync alone is not enough. If an earlier sync failed, the frame may exist only in the page cache. Linux then marks
-/// its pages clean, so the next sync would succeed without writing them. Earlier frames need no rewrite, because a
-/// frame is written only after the previous one was synced successfully.
+/// The rewrite matters if the previous process failed to sync that frame. After a failed sync, Linux keeps the pages in
+/// its cache but marks them clean. A second sync would report success without writing them. Earlier frames need no
+/// rewrite, because a frame is written only after the previous one was synced successfully.
 ///
 /// A torn frame is cut off by zeroing its header, which works even on a full disk.
 fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
@@ -379,11 +379,11 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // A new leader overwrote the log from an index before the first replayed segment. That makes all entries
-            // replayed so far obsolete, so discard them and start the log just after this entry.
+            // This entry's index lies before the first replayed segment. A new leader overwrote the log from that
+            // index on, so all entries replayed so far are obsolete. Discard them, and start the log after this entry.
             //
-            // The entry itself is not needed. Its index belongs to an older segment, and a segment is removed only
-            // after the store has applied all entries up to the segment's highest index.
+            // The entry itself is not needed, because the store has applied this index. The index first appeared in an
+            // older segment, and the node removes a segment only when the store has applied all its indexes.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());
