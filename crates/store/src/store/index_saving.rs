@@ -6,12 +6,18 @@
 
 use crate::meta::feature_level::FeatureLevel;
 use crate::storage::index_file::{IndexWriter, remove_unfinished};
+use crate::storage::key_index::KeyIndex;
 use crate::storage::revlog::Fingerprint;
 use crate::store::Store;
 use std::io;
 
-/// A running store saves after one in this many versions has changed.
-const CHANGED_PART: u64 = 8;
+/// Each change pays for saving this many keys with their newest versions.
+const KEYS_PER_CHANGE: u64 = 8;
+/// Each change pays for saving this many older versions, which are smaller than keys and quicker to copy.
+const OLDER_VERSIONS_PER_CHANGE: u64 = 32;
+/// A version that a compaction has pruned or moved counts as this many changes. An appended version only adds itself to
+/// the work of the next start, but a compaction makes the whole file useless.
+const CHANGES_PER_COMPACTED: u64 = 16;
 /// A start reads the last segment anyway. An index file is worth its cost from as many versions on as a segment holds
 /// of records with this size: 65,536.
 const SMALL_RECORD_BYTES: u32 = 256;
@@ -23,7 +29,7 @@ const CLOSING_STEP_BYTES: usize = 1 << 20;
 pub(super) struct IndexSaving {
     /// The segments that the newest file covers.
     covered: Vec<Fingerprint>,
-    /// The index's count of changes when the newest file was begun.
+    /// The value of [`changes`] when the newest file was begun.
     changes: u64,
     writing: Option<IndexWriter>,
     /// A finished file, which the next checkpoint publishes.
@@ -37,14 +43,19 @@ impl IndexSaving {
     }
 }
 
+/// Returns a weighted count of all changes since the index was created or imported.
+fn changes(index: &KeyIndex) -> u64 {
+    index.appended() + CHANGES_PER_COMPACTED * index.compacted()
+}
+
 impl Store {
     /// Begins to save the index if enough of it has changed. Returns whether it did.
     pub(super) fn begin_saving_if_due(&mut self) -> bool {
-        let (changes, versions) = {
-            let index = &self.core.state.read().index;
-            (index.changes() - self.saving.changes, index.versions())
+        let is_due = {
+            let (index, minimum) = (&self.core.state.read().index, self.versions_worth_saving());
+            let cost = index.keys() / KEYS_PER_CHANGE + (index.versions() - index.keys()) / OLDER_VERSIONS_PER_CHANGE;
+            index.versions() >= minimum && changes(index) - self.saving.changes >= cost.max(minimum)
         };
-        let is_due = changes >= self.versions_worth_saving().max(versions / CHANGED_PART);
         is_due && self.saving.written.is_none() && self.begin_saving()
     }
 
@@ -95,7 +106,7 @@ impl Store {
         }
 
         // A failed attempt counts, too, so that a full disk is not tried again and again.
-        self.saving = IndexSaving { changes: self.core.state.read().index.changes(), ..IndexSaving::default() };
+        self.saving = IndexSaving { changes: changes(&self.core.state.read().index), ..IndexSaving::default() };
         match IndexWriter::begin(self.disk.clone(), self.home.folder(), &self.log) {
             Ok(writer) => self.saving.writing = Some(writer),
             Err(_) => remove_unfinished(&*self.disk, &self.home.folder()),

@@ -36,11 +36,24 @@ fn a_start_reads_only_the_segments_after_the_file() {
 }
 
 #[test]
+fn a_long_history_of_few_keys_is_saved_after_a_small_part_of_it_has_changed() {
+    let log = history(8, 3_200, 100);
+    let mut member = saved(&log[..3_000]);
+    let first = member.disk.contents(PATH).unwrap();
+
+    for (end, is_saved) in [(3_070, false), (3_200, true)] {
+        member.follow(&log[..end]).unwrap();
+        member.maintain().unwrap();
+        assert_eq!(member.disk.contents(PATH).unwrap() != first, is_saved, "after {end} commands");
+    }
+}
+
+#[test]
 fn a_compaction_outdates_the_file_until_it_is_saved_again() {
     let mut log = history(2, 900, 100);
     let mut member = saved(&log);
-    // The first compaction only marks records dead, and the second one also rewrites segments.
-    for revision in [30, 700] {
+    // The first two compactions only mark a few records dead, and the third one also rewrites segments.
+    for revision in [30, 120, 700] {
         log.push(compact(revision));
         member.follow(&log).unwrap();
         while member.store.reader().pruned_revision() < revision {
@@ -51,7 +64,7 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
         member.copy().unwrap().assert_same(&member, "outdated");
 
         member.maintain().unwrap();
-        assert_eq!(starts_from_the_file(&member), revision == 700, "only many changes are saved at once");
+        assert_eq!(starts_from_the_file(&member), revision > 30, "only the smallest compaction is not saved at once");
         let live_bytes = member.store.reader().live_bytes();
         member.store.close().unwrap();
         member = Member::open(member.disk, SEGMENT_BYTES).unwrap();

@@ -36,7 +36,8 @@ pub struct KeyIndex {
     keys: u64,
     live: u64,
     versions: u64,
-    changes: u64,
+    appended: u64,
+    compacted: u64,
 }
 
 impl KeyIndex {
@@ -60,9 +61,14 @@ impl KeyIndex {
         self.versions
     }
 
-    /// Returns how many versions were appended, pruned or relocated since the index was created or imported.
-    pub(crate) fn changes(&self) -> u64 {
-        self.changes
+    /// Returns how many versions were appended since the index was created or imported.
+    pub(crate) fn appended(&self) -> u64 {
+        self.appended
+    }
+
+    /// Returns how many versions were pruned or relocated since the index was created or imported.
+    pub(crate) fn compacted(&self) -> u64 {
+        self.compacted
     }
 
     /// Adds the newest version of a key, and returns the key's previous version.
@@ -76,7 +82,7 @@ impl KeyIndex {
 
         self.live = changed(self.live, appended.live_change);
         self.versions += 1;
-        self.changes += 1;
+        self.appended += 1;
         if appended.previous.is_none() {
             self.keys += 1;
         }
@@ -158,7 +164,7 @@ impl KeyIndex {
         let Pruning { last, keys_removed, versions_removed, .. } = pruning;
         self.keys -= keys_removed;
         self.versions -= versions_removed;
-        self.changes += versions_removed;
+        self.compacted += versions_removed;
 
         // Shrink the tree while its root has at most one child.
         loop {
@@ -177,7 +183,7 @@ impl KeyIndex {
         let leaf = self.root.leaf_mut(key);
         let Ok(position) = leaf.keys.search(key) else { return false };
         let is_moved = leaf.relocate(position, Revision { main, sub: sub.into() }, from, to);
-        self.changes += u64::from(is_moved);
+        self.compacted += u64::from(is_moved);
         is_moved
     }
 
