@@ -71,7 +71,7 @@ pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
 
 /// Returns the priority of a command. The table of waiting commands is bounded, and a part of it is reserved for
 /// `Vital` commands. Writes of keys are `Ordinary`, so a flood of them cannot lock out lease or admin commands.
-fn priority(operation: &Operation) -> Priority {
+pub fn priority(operation: &Operation) -> Priority {
     match operation {
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
             Priority::Ordinary

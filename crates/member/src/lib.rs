@@ -31,6 +31,6 @@ pub use board::CallError;
 pub use compactor::AutoCompaction;
 pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
-pub use handle::{Identity, Limits, MemberHandle, Urgency};
+pub use handle::{Identity, Limits, MemberHandle, Urgency, priority};
 pub use running::{LogHold, RunningMember};
 pub use timeline::Stages;

@@ -8,6 +8,7 @@
 //! caller converts calls and other work to that unit. No timer runs: a period is judged when the connection's next
 //! load arrives.
 
+use std::mem;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -75,6 +76,8 @@ pub struct Meter {
     /// The class of the period before that one, and for how many periods in a row the connection had that class.
     class: Class,
     streak: u32,
+    /// The last period in which this connection counts as modest.
+    modest_until: u64,
 }
 
 impl Meter {
@@ -105,16 +108,17 @@ impl Meter {
         };
         let continues = class == self.class && periods <= MODEST_GAP_PERIODS;
         let streak = if continues { self.streak.saturating_add(1) } else { 1 };
-        *self = Self { period: next, bytes: 0, class, streak };
+        (self.period, self.bytes, self.class, self.streak) = (next, 0, class, streak);
 
-        // A connection that was silent until now may be about to flood, so at first it counts as modest only briefly.
-        let (until, periods) = match (class, streak >= PERIODS_MIN) {
-            (Class::Flood, true) => (&seen.flood_until, FLOOD_GAP_PERIODS),
-            (Class::Modest, true) => (&seen.modest_until, MODEST_GAP_PERIODS),
-            (Class::Modest, false) => (&seen.modest_until, 1),
-            (Class::Flood, false) | (Class::Between, _) => return,
-        };
-        until.fetch_max(next + periods, Relaxed);
+        if self.is_flooding() {
+            seen.flood_until.fetch_max(next + FLOOD_GAP_PERIODS, Relaxed);
+            // A flood is not its own neighbour, so it withdraws its mark. Any real neighbour sets one with its next load.
+            let _ = seen.modest_until.compare_exchange(mem::take(&mut self.modest_until), 0, Relaxed, Relaxed);
+        } else if class == Class::Modest {
+            // A connection that was silent until now may be about to flood, so at first it counts only briefly.
+            self.modest_until = next + if streak >= PERIODS_MIN { MODEST_GAP_PERIODS } else { 1 };
+            seen.modest_until.fetch_max(self.modest_until, Relaxed);
+        }
     }
 }
 
@@ -159,6 +163,13 @@ mod tests {
     fn floods_among_themselves_are_left_alone() {
         let after_a_warm_up = |period| during(1..2, period, 1) + during(10..300, period, FLOOD_BYTES);
         assert_eq!(crowded(&[after_a_warm_up, after_a_warm_up]), [0; 0]);
+    }
+
+    #[test]
+    fn a_connection_that_was_modest_is_not_its_own_neighbour() {
+        let quiet_then_busy = |period| during(1..10, period, 1) + during(10..300, period, FLOOD_BYTES);
+        assert_eq!(crowded(&[quiet_then_busy]), [0; 0]);
+        assert_eq!(crowded(&[quiet_then_busy, |_| 1]), Vec::from_iter(13..=300));
     }
 
     #[test]

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -56,6 +58,50 @@ func TestARateDelaysAFlood(t *testing.T) {
 	d.await("du app/jobs/", `^2,000 `)
 	flood.Wait()
 	d.ends(1, "limit remove user:batch", "has no limit")
+}
+
+func TestWithoutALimitOnlyTheFloodsWritesOfKeysGiveWay(t *testing.T) {
+	d := single(t)
+	flood, neighbour := connect(t, d.server, "", "127.0.0.2"), connect(t, d.server, "", "127.0.0.3")
+	put(t, flood, "large", strings.Repeat("x", 150_000))
+
+	var isOver atomic.Bool
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	defer isOver.Store(true)
+	repeat := func(count int, call func() error) {
+		for range count {
+			callers.Go(func() {
+				for !isOver.Load() {
+					if err := call(); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+	}
+
+	// The flood grants several times as many leases as it puts keys.
+	var puts atomic.Int64
+	repeat(16, func() error { _, err := flood.Get(t.Context(), "large"); return err })
+	repeat(8, func() error { _, err := flood.Grant(t.Context(), 600); return err })
+	repeat(1, func() error { puts.Add(1); _, err := flood.Put(t.Context(), "k", "v"); return err })
+
+	series := regexp.MustCompile(`(?m)^quorate_flood_writes_total (\d+)$`)
+	Eventually(t, ReadyLimit, "writes that gave way", func() error {
+		put(t, neighbour, "modest", "v")
+		_, page := Page(t, d.server.ClientURL+"/metrics")
+		gaveWay, err := strconv.ParseInt(series.FindStringSubmatch(page)[1], 10, 64)
+		Must(t, err)
+		if gaveWay > puts.Load() {
+			t.Fatalf("%d writes gave way, but the flood made only %d puts", gaveWay, puts.Load())
+		}
+		if gaveWay < 100 {
+			return Wanted("100, have %d", gaveWay)
+		}
+		return nil
+	})
 }
 
 func TestLocksAreReleasedAndHealthIsCheckedBesideAFlood(t *testing.T) {

@@ -40,26 +40,10 @@ impl Authorized {
     /// This method and [`Self::send`] are not `async fn`. The future of an `async fn` keeps space for its arguments, so
     /// each of the two would add the size of an `Operation` to the future of every put.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        if self.gives_way() {
-            Either::Left(self.propose_within_window(operation).boxed())
-        } else if cost::needs_allowance(&operation) {
-            Either::Left(self.propose_measured(Arc::new(operation)).boxed())
+        if cost::needs_allowance(&operation) {
+            Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
         } else {
             Either::Right(self.send(operation, None))
-        }
-    }
-
-    /// Proposes a write from a connection that floods this member with requests. The write first waits in
-    /// `write_window`, which limits the writes in flight of all such connections, so that they do not delay other
-    /// clients.
-    async fn propose_within_window(&self, operation: Operation) -> Result<Reply, CallError> {
-        let (bytes, replication) = (stored_bytes(&operation), self.member().replication_time());
-        let _permit = self.gate().write_window.enter(self.connection().number(), bytes, replication).await;
-
-        if cost::needs_allowance(&operation) {
-            Box::pin(self.propose_measured(Arc::new(operation))).await
-        } else {
-            self.send(operation, None).await
         }
     }
 
@@ -121,17 +105,26 @@ impl Authorized {
     }
 
     /// Reserves room below the storage quota for the bytes that the operation stores, waiting for that room if
-    /// necessary. Then proposes the operation.
+    /// necessary. A write of a flooding connection then waits for a place in `write_window`. Then proposes the
+    /// operation.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
-        let (member, space) = (self.member(), &self.gate().space);
+        let (member, gate) = (self.member(), self.gate());
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
-        match space.try_reserve(member, bytes) {
-            Some(room) => Either::Left(self.send_within(room, operation, allowance)),
-            None => Either::Right(Box::pin(async move {
-                let room = space.reserve(member, bytes, || self.is_upkeep(&operation)).await?;
-                self.send_within(room, operation, allowance).await
-            })),
-        }
+        let gives_way = self.gives_way(&operation);
+        let room = match gate.space.try_reserve(member, bytes) {
+            Some(room) if !gives_way => return Either::Left(self.send_within(room, operation, allowance)),
+            room => room,
+        };
+
+        Either::Right(Box::pin(async move {
+            let room = match room {
+                Some(room) => room,
+                None => gate.space.reserve(member, bytes, || self.is_upkeep(&operation)).await?,
+            };
+            // The window comes last, so that no write occupies it while waiting for something other than the log.
+            let _place = if gives_way { self.enter_window(bytes).await } else { None };
+            self.send_within(room, operation, allowance).await
+        }))
     }
 
     /// Proposes the operation, and keeps `room` reserved until the command has an outcome.

@@ -10,7 +10,10 @@
 use super::Authorized;
 use super::fair_queue::{FairQueue, Permit};
 use crate::activity::Client;
+use quorate_member::priority;
 use quorate_net::floods;
+use quorate_net::shares::Priority;
+use quorate_proto::quoratepb::command::Operation;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -22,8 +25,8 @@ const WINDOW_BYTES_MIN: u64 = 128 << 10;
 /// The window holds this many bytes for each microsecond that replication takes. That allows about 60,000 small writes
 /// or 256 MB a second.
 const BYTES_PER_MICROSECOND: u64 = 256;
-/// A write that has waited this long is proposed anyway, so that the window makes no call fail.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A write that has waited this long is proposed anyway. The time is well below the usual deadlines of clients.
+const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The capacity of the queue. The size of the window varies, so each write asks for its share of this fixed number.
 const WHOLE: u64 = 1 << 20;
@@ -37,7 +40,7 @@ impl WriteWindow {
     }
 
     /// Waits until a write that stores `bytes` fits into the window. Returns `None` if that takes too long.
-    pub(super) async fn enter(&self, connection: u32, bytes: u64, replication: Duration) -> Option<Permit> {
+    async fn enter(&self, connection: u32, bytes: u64, replication: Duration) -> Option<Permit> {
         let window = WINDOW_BYTES_MIN.max(BYTES_PER_MICROSECOND * replication.as_micros() as u64);
         let share = (WRITE_BYTES + bytes).min(window).saturating_mul(WHOLE) / window;
         timeout(WAIT_MAX, self.0.acquire(connection, share)).await.ok()
@@ -45,9 +48,18 @@ impl WriteWindow {
 }
 
 impl Authorized {
-    /// Returns whether this call's writes must pass through the window.
-    pub(super) fn gives_way(&self) -> bool {
-        floods::is_crowded() && self.request.client().is_some_and(Client::is_flooding)
+    /// Returns whether an operation of this call must pass through the window. Commands on leases and administration
+    /// never do.
+    pub(super) fn gives_way(&self, operation: &Operation) -> bool {
+        floods::is_crowded()
+            && priority(operation) == Priority::Ordinary
+            && self.request.client().is_some_and(Client::is_flooding)
+    }
+
+    /// Waits for a place in the window for a write that stores `bytes`. Returns `None` if that takes too long.
+    pub(super) async fn enter_window(&self, bytes: u64) -> Option<Permit> {
+        self.gate().metrics.counts.flood_writes.increment();
+        self.gate().write_window.enter(self.connection().number(), bytes, self.member().replication_time()).await
     }
 }
 
@@ -75,7 +87,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn writes_that_never_end_hold_others_back_for_a_second() {
+    async fn writes_that_never_end_hold_others_back_only_briefly() {
         let (window, started) = (WriteWindow::new(), Instant::now());
         let _stuck = fill(&window, 0, 0);
         assert!(window.enter(2, 0, Duration::ZERO).await.is_none());
