@@ -240,6 +240,26 @@ fn snapshots_share_segments_whichever_side_has_compressed_them() {
 }
 
 #[test]
+fn a_snapshot_takes_the_newest_records_from_memory() {
+    let mut random = SeededRandom::new(9);
+    let mut log = puts(30, || text(&mut random, 100_000));
+    let mut sender = Member::with(&log, 16 << 20);
+    log.push(put("not yet in the file", "value", 0));
+    sender.follow(&log).unwrap();
+
+    let mut receiver = Member::with(&[], 16 << 20);
+    let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
+    let mut sink = receiver.store.receive().unwrap();
+    sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+    let mut source = snapshot.source().unwrap().without(known.finish());
+    while let Some(piece) = source.next().unwrap() {
+        sink.write(&piece).unwrap();
+    }
+    receiver.store.install(sink.finish().unwrap()).unwrap();
+    receiver.assert_same(&sender, "received");
+}
+
+#[test]
 fn a_sender_passes_on_no_broken_header() {
     let log = history(7, 120, 3_000);
     let sender = compressed_with(&log, SEGMENT_BYTES);

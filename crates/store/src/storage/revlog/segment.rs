@@ -311,6 +311,16 @@ impl Segment {
 
     /// Reads like [`Self::read`], but replaces the contents of `bytes`, so that one buffer serves many reads.
     pub(crate) fn read_into(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+        self.read_after(0, offset, length, bytes)
+    }
+
+    /// Reads like [`Self::read`], but appends to `bytes`.
+    pub(crate) fn read_appending(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+        self.read_after(bytes.len(), offset, length, bytes)
+    }
+
+    /// Keeps the first `kept` elements of `bytes`, and replaces the rest with `length` bytes from `offset`.
+    fn read_after(&self, kept: usize, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
         let end = offset + length as u64;
         let mut in_file = length;
 
@@ -324,20 +334,13 @@ impl Segment {
                     self.corrupt(known_end, format!("the end of the segment, expected {length} bytes at {offset}"))
                 );
             }
-            bytes.resize(length, 0);
-            state.copy(written, offset, bytes);
+            bytes.resize(kept + length, 0);
+            state.copy(written, offset, &mut bytes[kept..]);
             in_file = usize::try_from(written.saturating_sub(offset)).map_or(length, |count| count.min(length));
         }
 
-        bytes.resize(length, 0);
-        self.fill_from_file(&mut bytes[..in_file], offset)
-    }
-
-    /// Appends `length` bytes from `offset` to `bytes`. They must already be in the file.
-    pub(crate) fn read_appending(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
-        let held = bytes.len();
-        bytes.resize(held + length, 0);
-        self.fill_from_file(&mut bytes[held..], offset)
+        bytes.resize(kept + length, 0);
+        self.fill_from_file(&mut bytes[kept..kept + in_file], offset)
     }
 
     /// Fills `target` from the file, substituting the repaired records that other members have supplied.
