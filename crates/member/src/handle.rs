@@ -9,7 +9,7 @@ use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
 use crate::tasks::queue::Sender;
-use crate::tasks::{ApplyTask, StoreWork};
+use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::timeline::Stages;
 use crate::waiting::Waiting;
 use parking_lot::Mutex;
@@ -520,7 +520,7 @@ impl MemberHandle {
     }
 
     /// Reclaims the disk space of all records that this member's store has discarded, and returns when that is done.
-    pub async fn defragment(&self) -> Result<(), CallError> {
+    pub async fn defragment(&self) -> Result<Defragmented, CallError> {
         self.ask_store(StoreWork::Defragment).await
     }
 

@@ -191,6 +191,7 @@ impl Wiring<'_> {
             is_checkpoint_wanted: false,
             compaction: None,
             defragmenting: Vec::new(),
+            lacks_room: false,
             pace: Pace::new(Instant::now()),
             give_back_next: Instant::now(),
         };

@@ -14,6 +14,15 @@ use tokio::sync::oneshot;
 /// A task for the apply thread, which owns the store.
 pub(crate) type ApplyTask = Task<StoreWork>;
 
+/// How much of the dead space a defragmentation has freed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Defragmented {
+    /// All that is worth a rewrite.
+    Wholly,
+    /// Only a part, because the disk has no room to rewrite the remaining files.
+    AsFarAsItFits,
+}
+
 /// Work that the apply thread does itself. The apply loop only decides when it runs.
 pub enum StoreWork {
     /// Start to receive a snapshot, and return the sink for its bytes.
@@ -21,7 +30,7 @@ pub enum StoreWork {
     /// Return a point-in-time view of the store, for a backup.
     Moment(oneshot::Sender<Moment>),
     /// Reclaim the disk space of all dead records, and reply when that is done.
-    Defragment(oneshot::Sender<()>),
+    Defragment(oneshot::Sender<Defragmented>),
     /// The checkpoint thread has finished the current checkpoint.
     CheckpointWritten,
     /// The compress thread has finished with a segment.

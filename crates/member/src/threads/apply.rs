@@ -18,7 +18,7 @@ use crate::peer::Transport;
 use crate::shutdown::{die, or_die};
 use crate::tasks::queue::{Receiver, Sender, TakeError};
 use crate::tasks::snapshots::SnapshotRoom;
-use crate::tasks::{ApplyTask, StoreWork};
+use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::threads::checkpoints::Checkpoints;
 use crate::threads::pace::Pace;
 use crate::waiting::Waiting;
@@ -29,7 +29,7 @@ use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::DiskError;
-use quorate_store::storage::revlog::{Compressed, Compression};
+use quorate_store::storage::revlog::{Compressed, Compression, Shortage};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -80,7 +80,9 @@ pub(crate) struct ApplyThread {
     /// The running compaction, if this process applied its command.
     pub compaction: Option<CompactionRun>,
     /// Callers that wait for a defragmentation to finish.
-    pub defragmenting: Vec<oneshot::Sender<()>>,
+    pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
+    /// Whether the log has said that the disk is too full to rewrite files, and that has not changed since.
+    pub lacks_room: bool,
     /// Paces the steps of compaction.
     pub pace: Pace,
     /// Earliest time at which the next piece of memory is returned to the system.
@@ -231,10 +233,7 @@ impl ApplyThread {
 
         // A defragmentation is complete when no work is left and all obsolete files are deleted.
         if upkeep == Upkeep::Nothing && self.apply_loop.store.retired_bytes() == 0 {
-            for answer in self.defragmenting.drain(..) {
-                // The caller may have stopped waiting.
-                let _ = answer.send(());
-            }
+            self.report_rewritten();
         }
 
         // Work that is still going on would soon need another checkpoint, so it gets one only to free much space.
@@ -246,6 +245,25 @@ impl ApplyThread {
         }
         self.begin_compression();
         upkeep
+    }
+
+    /// Tells the log and the callers of a defragmentation whether all dead space was freed.
+    fn report_rewritten(&mut self) {
+        let lacks_room = match self.apply_loop.store.shortage() {
+            Some(Shortage::Passing) => return,
+            shortage => shortage == Some(Shortage::Lasting),
+        };
+        if lacks_room && !self.lacks_room {
+            tracing::warn!(
+                "the disk is too full to free the space of compacted data; free 32 MiB on it by other means"
+            );
+        }
+        self.lacks_room = lacks_room;
+
+        for answer in self.defragmenting.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = answer.send(if lacks_room { Defragmented::AsFarAsItFits } else { Defragmented::Wholly });
+        }
     }
 
     /// Gives the compress thread its next segment, if it is free and a segment is ready.

@@ -5,6 +5,7 @@ use crate::api::kv::unexpected;
 use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
+use quorate_member::Defragmented;
 use quorate_net::grpc::failure::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -34,6 +35,7 @@ const TRANSFER_ALLOWANCE: Duration = Duration::from_secs(5);
 
 /// How long a caller waits for the end of a defragmentation: a second less than etcdctl does.
 const DEFRAGMENT_WAIT: Duration = Duration::from_secs(4);
+const NO_ROOM_TO_DEFRAGMENT: &str = "no space left on device to rewrite the remaining files; free 32 MiB and try again";
 
 pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<Bytes, Status> {
     let Ok(action) = AlarmAction::try_from(request.action) else {
@@ -144,7 +146,9 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
     let started = Instant::now();
     tracing::info!("starting defragment");
     let is_done = match timeout(DEFRAGMENT_WAIT, call.member().defragment()).await {
-        Ok(result) => result.map(|()| true)?,
+        Ok(Ok(Defragmented::Wholly)) => true,
+        Ok(Ok(Defragmented::AsFarAsItFits)) => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
+        Ok(Err(error)) => return Err(error.into()),
         Err(_) => false,
     };
     let took = started.elapsed();

@@ -12,7 +12,7 @@ use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::hash::HashRun;
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Spent;
-use crate::storage::revlog::{Checksums, Location, RevLog};
+use crate::storage::revlog::{Checksums, Location, RevLog, Shortage};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::mem;
@@ -67,6 +67,8 @@ pub(crate) struct Compaction {
     /// Whether a defragmentation was requested and has not started yet. It starts when `jobs` is empty, so that it also
     /// frees the records that the queued compactions mark dead.
     is_thorough: bool,
+    /// Why the latest step could not begin a rewrite, if the disk was too full for one.
+    pub(crate) shortage: Option<Shortage>,
     /// Leaves that pruning has removed from the key index's tree. Their memory is freed later, a little at a time,
     /// because freeing gigabytes at once can stall the machine.
     pub(crate) spent: Spent,
@@ -154,7 +156,8 @@ impl Compaction {
             log.defragment();
             self.rewrite = true;
         }
-        if self.rewrite && log.rewrite_awaits_room(compresses) {
+        self.shortage = if self.rewrite { log.shortage(compresses) } else { None };
+        if self.shortage.is_some() {
             // The disk has too little free space to rewrite the next segments. The caller runs `step` again after the
             // next checkpoint or compression, since both free space: a checkpoint deletes the files that earlier
             // rewrites replaced, and compression shrinks files.

@@ -3,16 +3,18 @@
 //! The caller sets the pace by choosing how much each step reads. If a snapshot replaces the store during a scrub, the
 //! scrub still reads the old files. A read error then ends the scrub without marking the new store as damaged.
 
-use crate::error::Error;
+use crate::error::{DiskError, Error};
 use crate::mvcc::state::Core;
-use crate::storage::revlog::{RECORD_OVERHEAD, Records, repair_derived_parts};
+use crate::storage::revlog::{RecordCheck, repair_derived_parts};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
 /// One scan of the records that existed when the scan began.
 pub struct Scrub {
     core: Arc<Core>,
-    scan: Records,
+    /// The segments whose records remain to be checked.
+    checks: VecDeque<RecordCheck>,
     installs: u64,
     /// The ids of the segment files whose metadata `check_files` has not checked yet.
     unchecked: Vec<u32>,
@@ -32,7 +34,7 @@ impl Scrub {
         let installs = core.installs.load(Acquire);
         let view = core.state.read().view.clone();
         let unchecked = view.ordered().iter().map(|segment| segment.id()).collect();
-        Self { core, scan: view.scan(0), installs, unchecked }
+        Self { core, checks: view.ordered().iter().map(RecordCheck::new).collect(), installs, unchecked }
     }
 
     /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's footer
@@ -56,16 +58,30 @@ impl Scrub {
 
         let mut bytes = 0;
         while bytes < bytes_max {
-            match self.scan.next() {
-                None => {
+            match self.check_record() {
+                Ok(Some(length)) => bytes += length as u64,
+                Ok(None) => {
                     self.check_files(usize::MAX);
                     return Ok(Scrubbed::Ended(bytes));
                 }
-                Some(Ok(record)) => bytes += (record.key_value.len() + record.author.len() + RECORD_OVERHEAD) as u64,
-                Some(Err(_)) if self.core.installs.load(Acquire) != self.installs => return Ok(Scrubbed::Ended(bytes)),
-                Some(Err(error)) => return Err(self.core.broken(&error)),
+                Err(error) => {
+                    self.checks.clear();
+                    let is_replaced = self.core.installs.load(Acquire) != self.installs;
+                    return if is_replaced { Ok(Scrubbed::Ended(bytes)) } else { Err(self.core.broken(&error)) };
+                }
             }
         }
         Ok(Scrubbed::Bytes(bytes))
+    }
+
+    /// Verifies the next record, and returns its length, or `None` after the last one.
+    fn check_record(&mut self) -> Result<Option<usize>, DiskError> {
+        while let Some(check) = self.checks.front_mut() {
+            if let Some(length) = check.step()? {
+                return Ok(Some(length));
+            }
+            self.checks.pop_front().map_or(Ok(()), RecordCheck::finish)?;
+        }
+        Ok(None)
     }
 }

@@ -34,7 +34,7 @@ use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
 pub use crate::storage::persist::BuiltSnapshot;
 use crate::storage::persist::{Received, SnapshotSink, StoreFolder};
-use crate::storage::revlog::{Compressed, Compression, RevLog, RevLogConfig};
+use crate::storage::revlog::{Compressed, Compression, RevLog, RevLogConfig, Shortage};
 use crate::v2;
 use crate::watch::{EventRecord, WatchHub};
 use bytes::Bytes;
@@ -553,6 +553,11 @@ impl Store {
             || self.begin_saving_if_due();
         self.count_sizes();
         Ok(more)
+    }
+
+    /// Returns why [`Self::maintain`] last left files with dead records alone, if the disk was too full to rewrite them.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.compaction.shortage
     }
 
     /// Returns the task to compress the next sealed segment, if one is ready and no other task is running. Any thread may

@@ -42,7 +42,7 @@ pub enum Examined {
     Whole,
     /// This many records are damaged and must be fetched from other members.
     Wanted(usize),
-    /// More than [`WANTED_MAX`] records are damaged.
+    /// More than [`WANTED_MAX`] records are damaged, or a whole file comes from another store.
     TooMany,
 }
 
@@ -62,6 +62,10 @@ impl StoreReader {
     /// in batches.
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
+        if self.core.state.read().view.suspects().any(|segment| segment.condition().is_foreign()) {
+            return Examined::TooMany;
+        }
+
         let suspects: BTreeSet<u32> = self.core.state.read().view.suspects().map(|segment| segment.id()).collect();
         let mut wanted = BTreeMap::new();
         let mut range = KeyRange::all();

@@ -2,6 +2,7 @@
 
 use crate::member::{Member, compact, history};
 use quorate_proto::quoratepb::command::Operation;
+use quorate_store::storage::persist::verify;
 
 pub(crate) const PATH: &str = "store/00000001/INDEX";
 /// With segments of this size, the index is saved from 16 versions on.
@@ -114,6 +115,8 @@ fn a_scrub_repairs_the_footer_that_a_start_did_not_read() {
     let path = "store/00000001/0000000000000002.seg";
     let contents = member.disk.contents(path).unwrap();
     member.disk.flip_bit(path, contents.len() - 40, 0);
+    let report = verify(&member.disk.fork().handle(), "store");
+    assert_eq!((report.errors.len(), report.redundant.len()), (0, 1), "{report:?}");
 
     let restarted = member.copy().unwrap();
     assert!(restarted.scrub() && restarted.disk.contents(path).unwrap() == contents);

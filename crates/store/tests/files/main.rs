@@ -4,10 +4,13 @@ mod compression;
 mod index_file;
 mod member;
 
-use member::{Member, RAISE, compact, history, put, text};
+use member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::DiskError;
 use quorate_store::storage::disk::Disk;
+use quorate_store::storage::revlog::{Record, Shortage};
+use quorate_store::store::record_repair::Examined;
+use quorate_store::store::salvage::Salvage;
 use quorate_testing::{MemoryDisk, SeededRandom};
 
 /// The parts of all background work come in a random order, and the power fails at a random operation of the disk.
@@ -74,21 +77,80 @@ fn a_compaction_fits_on_a_disk_that_has_no_room_for_all_its_output() {
         log.push(compact(member.store.reader().revision()));
         member.follow(&log).unwrap();
 
-        // This is the order in which the apply thread works.
-        loop {
-            assert!(member.disk.free_bytes() > Some(0), "the disk is full");
-            if member.store.maintain(5_000).unwrap() {
-                continue;
-            }
-            if member.store.awaits_checkpoint() {
-                member.store.checkpoint().unwrap();
-            } else if let Some(task) = member.store.begin_compression() {
-                member.store.end_compression(task.run()).unwrap();
-            } else {
-                break;
-            }
-        }
+        settle(&mut member);
         assert!(member.disk.total_bytes() < before * 4 / 5, "{} of {before} bytes", member.disk.total_bytes());
+    }
+}
+
+#[test]
+fn files_that_do_not_fit_hold_back_no_others() {
+    const SEGMENT_BYTES: u32 = 64 << 10;
+    let mut random = SeededRandom::new(2);
+    let mut log = vec![RAISE];
+    let keys = (0..200).map(|number| if number % 20 < 9 { format!("kept/{number}") } else { "replaced".into() });
+    log.extend(keys.map(|key| put(key, text(&mut random, 1_000), 0)));
+    log.extend((0..400).map(|_| put("replaced", noise(&mut random, 1_000), 0)));
+    let mut member = Member::with(&log, SEGMENT_BYTES);
+    member.maintain().unwrap();
+    member.compress().unwrap();
+    let compressed = member.compressed();
+
+    // The dead files go first, and their space lets the compressed ones follow.
+    member.disk.report_free_bytes(10 << 10);
+    log.push(compact(member.store.reader().revision()));
+    member.follow(&log).unwrap();
+    settle(&mut member);
+    assert!(compressed.len() >= 3 && compressed.iter().all(|path| member.disk.contents(path).is_none()));
+    assert!(member.disk.total_bytes() < 100 << 10 && member.store.shortage().is_none());
+
+    // Now only compressed files are left to rewrite.
+    log.extend((0..200).filter(|number| number % 20 < 5).map(|number| put(format!("kept/{number}"), "short", 0)));
+    log.push(compact(log.len() as i64 - 1));
+    member.follow(&log).unwrap();
+    for (free_bytes, shortage) in [(10 << 10, Some(Shortage::Lasting)), (SEGMENT_BYTES.into(), None)] {
+        member.disk.report_free_bytes(free_bytes);
+        settle(&mut member);
+        assert_eq!(member.store.shortage(), shortage);
+    }
+    member.assert_same(&Member::with(&log, 1 << 20), "rewritten");
+}
+
+#[test]
+fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
+    let [own, other] = ["own", "not"].map(|value| {
+        let log: Vec<Operation> = (100..400).map(|number| put(format!("key/{number}"), value, 0)).collect();
+        Member::with(&log, 4 << 10)
+    });
+    let path = "store/00000001/0000000000000001.seg";
+    own.disk.overwrite(path, &other.disk.contents(path).unwrap());
+
+    let salvage = Salvage::open(own.disk.handle(), "store").unwrap().unwrap();
+    assert!(matches!(&salvage.losses().gaps[..], [(lost, _, _)] if lost == path), "{:?}", salvage.losses());
+    let mut check = |record: Record| {
+        assert!(record.key_value.ends_with(b"own"));
+        Ok(())
+    };
+    salvage.each(&mut check).unwrap();
+
+    let restarted = own.copy().unwrap();
+    assert!(!restarted.scrub() && other.scrub());
+    assert_eq!(restarted.store.reader().examine(), Examined::TooMany);
+}
+
+/// Does all background work, in the order of the apply thread.
+fn settle(member: &mut Member) {
+    loop {
+        assert!(member.disk.free_bytes() > Some(0), "the disk is full");
+        if member.store.maintain(5_000).unwrap() {
+            continue;
+        }
+        if member.store.awaits_checkpoint() {
+            member.store.checkpoint().unwrap();
+        } else if let Some(task) = member.store.begin_compression() {
+            member.store.end_compression(task.run()).unwrap();
+        } else {
+            break;
+        }
     }
 }
 

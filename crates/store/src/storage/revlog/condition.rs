@@ -21,6 +21,8 @@ pub(crate) struct Condition {
     is_suspect: AtomicBool,
     /// Whether the damaged file was examined, so that its live records can and should be moved to a new file.
     needs_rewrite: AtomicBool,
+    /// Whether the file holds intact records that are not the ones this store wrote. No single one can be told wrong.
+    is_foreign: AtomicBool,
     /// Number of rewrites of this segment that failed at a broken record.
     failed_moves: AtomicU32,
     is_patched: AtomicBool,
@@ -35,6 +37,14 @@ impl Condition {
 
     pub(crate) fn is_suspect(&self) -> bool {
         self.is_suspect.load(Acquire)
+    }
+
+    pub(super) fn mark_foreign(&self) {
+        self.is_foreign.store(true, Release);
+    }
+
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.is_foreign.load(Acquire)
     }
 
     pub(crate) fn needs_rewrite(&self) -> bool {

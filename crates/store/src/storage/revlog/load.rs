@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 /// The error text for records that are intact but differ from those that the checkpoint describes.
-pub(super) const OTHER_RECORDS: &str = "the end of other records than the checkpoint names";
+pub(super) const OTHER_RECORDS: &str = "other records than this member wrote: the file comes from another store";
 
 /// A callback that receives the records of all segments in revision order.
 type Tell<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;

@@ -42,6 +42,7 @@ pub use compressor::{Compressed, Compression};
 pub use log::{RevLog, RevLogConfig};
 pub use record::{AUTHOR_BYTES_MAX, LoadedEntry, Location, RECORD_OVERHEAD, Record};
 pub use records::{RecordLength, Records};
+pub use room::Shortage;
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 
@@ -54,7 +55,7 @@ pub(crate) use record::{Reader, decode, key_fields};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{Salvaged, salvage};
 pub(crate) use scan::{
-    Blocks, check_segment, complete_segment, copy_records, has_broken_directory, has_only_broken_footer, is_complete,
-    repair_derived_parts, verify_segment,
+    Blocks, RecordCheck, check_segment, complete_segment, copy_records, has_broken_directory, has_only_broken_footer,
+    is_complete, repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, segment_path};

@@ -162,7 +162,7 @@ impl RevLog {
             if progress == Progress::More {
                 log.rewriting = Some(rewriting);
             }
-            Ok(Ok(progress == Progress::More || log.next_sources().is_some() || log.is_active_wasteful()))
+            Ok(Ok(progress == Progress::More || log.has_wasteful_segment()))
         });
         outcome?
     }
@@ -205,7 +205,11 @@ impl RevLog {
         condition.needs_rewrite() || (!condition.is_suspect() && is_loose())
     }
 
-    fn is_active_wasteful(&self) -> bool {
+    pub(super) fn has_wasteful_segment(&self) -> bool {
+        self.sealed.iter().any(|segment| self.is_wasteful(segment)) || self.is_active_wasteful()
+    }
+
+    pub(super) fn is_active_wasteful(&self) -> bool {
         self.active.as_ref().is_some_and(|active| {
             self.is_wasteful(&active.segment)
                 && (active.segment.condition().needs_rewrite()
@@ -216,12 +220,22 @@ impl RevLog {
     /// Selects the first sealed segment that should be rewritten, and the neighbours to merge with it. A neighbour is
     /// merged if it should be rewritten too, or has no more live bytes than the selection so far. The second rule keeps
     /// the number of small segments low, and copies a record only when the size of its segment at least doubles.
+    ///
+    /// On a nearly full disk, it begins with the segment that needs the least space instead, and merges only what fits.
     pub(super) fn next_sources(&self) -> Option<Range<usize>> {
         let segments = &self.sealed;
-        let first = segments.iter().position(|segment| self.is_wasteful(segment))?;
+        let mut wasteful = (0..segments.len()).filter(|&position| self.is_wasteful(&segments[position]));
+        let mut room = u64::from(self.config.segment_bytes.saturating_sub(HEADER_BYTES));
+        let first = match self.scarce_room() {
+            None => wasteful.next()?,
+            Some(free) => {
+                room = room.min(free.saturating_sub(self.margin_bytes()));
+                let possible = wasteful.filter(|&position| self.can_rewrite(&segments[position], free));
+                possible.min_by_key(|&position| self.live_bytes_of(&segments[position]))?
+            }
+        };
         let (mut start, mut end) = (first, first + 1);
         let mut total = self.live_bytes_of(&segments[first]);
-        let room = u64::from(self.config.segment_bytes.saturating_sub(HEADER_BYTES));
 
         let joins = |segment: &Segment, total: u64| {
             let live = self.live_bytes_of(segment);

@@ -4,6 +4,7 @@
 //! needs more: its output is a plain file, and its sources stay until the next checkpoint.
 
 use super::log::RevLog;
+use super::segment::Segment;
 use crate::storage::disk::Disk;
 
 /// Rewrites follow each other without a pause while the disk has room for this many segments.
@@ -12,6 +13,15 @@ const AMPLE_SEGMENTS: u64 = 4;
 /// Returns whether at least `bytes` are free. A disk that does not say has enough.
 pub(super) fn has_room(disk: &dyn Disk, bytes: u64) -> bool {
     disk.free_bytes().is_none_or(|free| free >= bytes)
+}
+
+/// Why the next rewrite cannot begin yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// The previous rewrite has not given its space back until its sources are deleted and its output is compressed.
+    Passing,
+    /// No segment that should be rewritten fits into the free space.
+    Lasting,
 }
 
 impl RevLog {
@@ -29,23 +39,31 @@ impl RevLog {
         has_room(&*self.disk, 4 * self.margin_bytes())
     }
 
-    /// Returns whether the next rewrite must wait for space. `compresses` says whether the store compresses its segments.
-    pub(crate) fn rewrite_awaits_room(&self, compresses: bool) -> bool {
-        if self.is_rewriting() || has_room(&*self.disk, AMPLE_SEGMENTS * u64::from(self.config.segment_bytes)) {
-            return false;
-        }
+    /// Returns the free space, if it is so little that rewrites must be chosen by their size.
+    pub(super) fn scarce_room(&self) -> Option<u64> {
+        self.disk.free_bytes().filter(|&free| free < AMPLE_SEGMENTS * u64::from(self.config.segment_bytes))
+    }
 
-        // The previous rewrite has not given its space back until its sources are deleted and its output is compressed.
+    /// Returns whether a segment may be rewritten while only `free` bytes are left. A plain segment always may, because
+    /// nothing else would free space. The output of a compressed one may be larger than its file, and must then leave
+    /// the margin free.
+    pub(super) fn can_rewrite(&self, segment: &Segment, free: u64) -> bool {
+        let output_bytes = self.live_bytes_of(segment);
+        let grows = output_bytes > segment.length() - segment.saved_bytes();
+        segment.compressed().is_none() || output_bytes + if grows { self.margin_bytes() } else { 0 } <= free
+    }
+
+    /// Returns why the next rewrite must wait for space, if it must. `compresses` says whether the store compresses its
+    /// segments.
+    pub(crate) fn shortage(&self, compresses: bool) -> Option<Shortage> {
+        if self.is_rewriting() || self.scarce_room().is_none() {
+            return None;
+        }
         if self.retired_bytes() > 0 || (compresses && self.will_compress()) {
-            return true;
+            return Some(Shortage::Passing);
         }
 
-        // Compressed sources may be smaller than their output, which then must fit with the margin.
-        let sources = &self.sealed[self.next_sources().unwrap_or_default()];
-        let output_bytes: u64 = sources.iter().map(|source| self.live_bytes_of(source)).sum();
-        let source_bytes: u64 = sources.iter().map(|source| source.length() - source.saved_bytes()).sum();
-        let is_compressed = sources.iter().any(|source| source.compressed().is_some());
-        let margin = if output_bytes > source_bytes { self.margin_bytes() } else { 0 };
-        is_compressed && !has_room(&*self.disk, output_bytes + margin)
+        let can_begin = self.next_sources().is_some() || self.is_active_wasteful();
+        (!can_begin && self.has_wasteful_segment()).then_some(Shortage::Lasting)
     }
 }

@@ -9,6 +9,7 @@
 //! ends before it. Otherwise a gap is reported.
 
 use super::compressed::CompressedFile;
+use super::contents::Contents;
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::header::{HEADER_BYTES, encode_header};
@@ -60,6 +61,11 @@ pub(crate) fn salvage(
     for reference in references {
         let path = segment_path(folder, reference.id);
         let bytes = read(disk, &path, reference)?;
+        if is_foreign(&bytes, reference) {
+            tell(Salvaged::Gap { path, offset: 0, bytes: reference.length })?;
+            continue;
+        }
+
         let dead = DeadRecords::decode_offsets(&reference.dead_offsets).unwrap_or_default();
         let mut pass = Pass { path, bytes: &bytes, dead, newest, last, tell: &mut *tell };
         match reference.sealed.then(|| footer(&bytes)).flatten() {
@@ -109,6 +115,19 @@ fn as_compressed(file: &Arc<dyn DiskFile>, reference: &SegmentRef) -> Option<Arc
     }
     let compressed = CompressedFile::open(file.clone()).filter(|file| file.segment_bytes() == reference.length)?;
     Some(Arc::new(compressed))
+}
+
+/// Returns whether all records of a sealed segment are intact, but are not those that the checkpoint describes.
+fn is_foreign(bytes: &[u8], reference: &SegmentRef) -> bool {
+    let Some(end) = records_end(bytes).filter(|_| reference.sealed) else { return false };
+    let (mut rest, mut contents) = (&bytes[HEADER_BYTES as usize..end], Contents::default());
+    while !rest.is_empty() {
+        let record = rest.get(..FRAME_BYTES).and_then(|frame| rest.get(..framed_length(frame) as usize));
+        let Some(record) = record.filter(|record| decode(record).is_ok()) else { return false };
+        contents.push(record);
+        rest = &rest[record.len()..];
+    }
+    !contents.are(&reference.contents)
 }
 
 /// Returns the footer's entries, if the footer is intact.

@@ -2,12 +2,14 @@
 //!
 //! Every record is verified before it is returned, and a scan ends at its first error.
 
+use super::contents::Contents;
 use super::header::HEADER_BYTES;
 use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
 use super::record::{FRAME_BYTES, Parts, decode, framed_length};
 use super::segment::Segment;
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
+use bytes::Bytes;
 use quorate_proto::quoratepb::SegmentRef;
 use std::ops::Range;
 use std::sync::Arc;
@@ -86,7 +88,40 @@ impl Blocks {
     }
 }
 
-/// Appends verified records from the segment's file to `bytes`, starting at offset `start`. Copies as many whole
+/// A check of all records that a segment has now, which can be done in steps.
+pub(crate) struct RecordCheck {
+    blocks: Blocks,
+    contents: Contents,
+    /// The digest that the records must have. It is empty if the segment is not sealed.
+    expected: Bytes,
+}
+
+impl RecordCheck {
+    pub(crate) fn new(segment: &Arc<Segment>) -> Self {
+        // The digest is taken first: if the segment has one, its records have ended for good.
+        let expected = segment.reference().contents;
+        let blocks = Blocks::new(segment.clone(), HEADER_BYTES, segment.records_end().into());
+        Self { blocks, contents: Contents::default(), expected }
+    }
+
+    /// Verifies the next record, and returns its length, or `None` after the last one.
+    pub(crate) fn step(&mut self) -> Result<Option<usize>, DiskError> {
+        let record = self.blocks.next().transpose()?;
+        Ok(record.map(|record| record.bytes).inspect(|bytes| self.contents.push(bytes)).map(<[u8]>::len))
+    }
+
+    /// Verifies after the last record that these are the records which the store wrote.
+    pub(crate) fn finish(self) -> Result<(), DiskError> {
+        if self.contents.are(&self.expected) {
+            return Ok(());
+        }
+        let Blocks { segment, end, .. } = self.blocks;
+        segment.condition().mark_foreign();
+        Err(segment.corrupt(end, OTHER_RECORDS))
+    }
+}
+
+/// Appends verified records of the segment to `bytes`, starting at offset `start`. Copies as many whole
 /// records as fit into `room` bytes and lie before `end`. Returns the offset after the last copied record, which is
 /// `start` if the first record does not fit.
 pub(crate) fn copy_records(
