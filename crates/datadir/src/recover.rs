@@ -83,7 +83,7 @@ fn ensure_store(folders: &Folders) -> anyhow::Result<()> {
 pub fn survey(folders: &Folders) -> anyhow::Result<Survivor> {
     ensure_store(folders)?;
     ensure_unused(&folders.member())?;
-    let source = match open_store(folders).and_then(|store| each_record(&store, &mut |_| Ok(())).map(|()| store)) {
+    let source = match open_store(folders).and_then(|store| check_records(&store).map(|()| store)) {
         Err(error) if is_corrupt(&error) => {
             let disk = Arc::new(ReadingDisk::new(folders.member()));
             let salvage = Salvage::open(disk, STORE).with_context(|| format!("in {}", folders.data.display()))?;
@@ -126,6 +126,12 @@ fn place_and_fault(error: &DiskError) -> String {
 /// Whether files are damaged. One that may not be read is whole, for all that is known, and nothing is given up for it.
 fn is_corrupt(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(DiskError::Corrupt { .. }))
+}
+
+/// Reads all records. The scrub comes first, because only it notices a file of another store, which is then unreadable.
+fn check_records(store: &Store) -> anyhow::Result<()> {
+    let _ = store.reader().scrub().step(u64::MAX);
+    each_record(store, &mut |_| Ok(()))
 }
 
 fn each_record(store: &Store, take: &mut dyn FnMut(Record) -> Result<(), DiskError>) -> anyhow::Result<()> {

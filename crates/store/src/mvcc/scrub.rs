@@ -1,7 +1,7 @@
 //! Scrubbing reads all stored records in the background, to find a damaged one before a request needs it.
 //!
-//! The caller sets the pace by choosing how much each step reads. If a snapshot replaces the store during a scrub, the
-//! scrub still reads the old files. A read error then ends the scrub without marking the new store as damaged.
+//! The caller sets the pace by choosing how much each step reads. A scrub holds only the file that it is reading, so
+//! that a compaction can free the space of all others. It ends if a snapshot replaces the store.
 
 use crate::error::{DiskError, Error};
 use crate::mvcc::state::Core;
@@ -10,11 +10,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// One scan of the records that existed when the scan began.
+/// One scan of the segments that existed when the scan began, and still exist when it reaches them.
 pub struct Scrub {
     core: Arc<Core>,
-    /// The segments whose records remain to be checked.
-    checks: VecDeque<RecordCheck>,
+    /// The check of the segment that is being read.
+    current: Option<RecordCheck>,
+    /// The ids of the segments that follow it.
+    unread: VecDeque<u32>,
     installs: u64,
     /// The ids of the segment files whose metadata `check_files` has not checked yet.
     unchecked: Vec<u32>,
@@ -33,8 +35,8 @@ impl Scrub {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         let installs = core.installs.load(Acquire);
         let view = core.state.read().view.clone();
-        let unchecked = view.ordered().iter().map(|segment| segment.id()).collect();
-        Self { core, checks: view.ordered().iter().map(RecordCheck::new).collect(), installs, unchecked }
+        let unchecked: Vec<u32> = view.ordered().iter().map(|segment| segment.id()).collect();
+        Self { core, current: None, unread: unchecked.clone().into(), installs, unchecked }
     }
 
     /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's footer
@@ -65,7 +67,7 @@ impl Scrub {
                     return Ok(Scrubbed::Ended(bytes));
                 }
                 Err(error) => {
-                    self.checks.clear();
+                    (self.current, self.unread) = (None, VecDeque::new());
                     let is_replaced = self.core.installs.load(Acquire) != self.installs;
                     return if is_replaced { Ok(Scrubbed::Ended(bytes)) } else { Err(self.core.broken(&error)) };
                 }
@@ -76,12 +78,17 @@ impl Scrub {
 
     /// Verifies the next record, and returns its length, or `None` after the last one.
     fn check_record(&mut self) -> Result<Option<usize>, DiskError> {
-        while let Some(check) = self.checks.front_mut() {
-            if let Some(length) = check.step()? {
+        loop {
+            if let Some(check) = &mut self.current
+                && let Some(length) = check.step()?
+            {
                 return Ok(Some(length));
             }
-            self.checks.pop_front().map_or(Ok(()), RecordCheck::finish)?;
+            self.current.take().map_or(Ok(()), RecordCheck::finish)?;
+
+            let is_replaced = self.core.installs.load(Acquire) != self.installs;
+            let Some(id) = self.unread.pop_front().filter(|_| !is_replaced) else { return Ok(None) };
+            self.current = self.core.state.read().view.segment(id).map(RecordCheck::new);
         }
-        Ok(None)
     }
 }

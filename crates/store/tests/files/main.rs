@@ -116,6 +116,21 @@ fn files_that_do_not_fit_hold_back_no_others() {
 }
 
 #[test]
+fn a_plain_file_is_not_rewritten_into_too_little_space() {
+    let mut random = SeededRandom::new(3);
+    let keys = (0..300).chain((0..300).step_by(10));
+    let mut log: Vec<Operation> = keys.map(|key| put(format!("key/{key}"), noise(&mut random, 1_000), 0)).collect();
+    log.push(compact(log.len() as i64));
+    let mut member = Member::with(&log, 64 << 10);
+    member.maintain().unwrap();
+
+    member.disk.report_free_bytes(40 << 10);
+    member.store.defragment();
+    settle(&mut member);
+    assert_eq!(member.store.shortage(), Some(Shortage::Lasting));
+}
+
+#[test]
 fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
     let [own, other] = ["own", "not"].map(|value| {
         let log: Vec<Operation> = (100..400).map(|number| put(format!("key/{number}"), value, 0)).collect();
@@ -135,6 +150,8 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
     let restarted = own.copy().unwrap();
     assert!(!restarted.scrub() && other.scrub());
     assert_eq!(restarted.store.reader().examine(), Examined::TooMany);
+    assert!(restarted.keys_at(0).is_err());
+    assert!(restarted.store.moment().records().unwrap().any(|record| record.is_err()));
 }
 
 /// Does all background work, in the order of the apply thread.

@@ -7,6 +7,8 @@
 
 use bytes::Bytes;
 
+/// The error text for records that are intact but differ from those that the checkpoint describes.
+pub(super) const OTHER_RECORDS: &str = "other records than this member wrote: the file comes from another store";
 /// Length of a digest in bytes.
 pub(crate) const CONTENTS_BYTES: usize = 16;
 /// Length of the checksum with which each record begins.

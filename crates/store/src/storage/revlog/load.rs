@@ -4,7 +4,7 @@
 //! Records are verified and then reported in strictly increasing revision order. If a file lacks any data that the
 //! checkpoint covers, loading fails instead of yielding a shorter log.
 
-use super::contents::Contents;
+use super::contents::{Contents, OTHER_RECORDS};
 use super::dead::DeadRecords;
 use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::header::HEADER_BYTES;
@@ -20,9 +20,6 @@ use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::sync::Arc;
 use std::vec::IntoIter;
-
-/// The error text for records that are intact but differ from those that the checkpoint describes.
-pub(super) const OTHER_RECORDS: &str = "other records than this member wrote: the file comes from another store";
 
 /// A callback that receives the records of all segments in revision order.
 type Tell<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;

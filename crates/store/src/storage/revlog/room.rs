@@ -44,13 +44,13 @@ impl RevLog {
         self.disk.free_bytes().filter(|&free| free < AMPLE_SEGMENTS * u64::from(self.config.segment_bytes))
     }
 
-    /// Returns whether a segment may be rewritten while only `free` bytes are left. A plain segment always may, because
-    /// nothing else would free space. The output of a compressed one may be larger than its file, and must then leave
-    /// the margin free.
+    /// Returns whether a segment may be rewritten while only `free` bytes are left. Its output must leave the margin
+    /// free. A small output that is certain to save space may leave less, so that a full disk can still be emptied.
     pub(super) fn can_rewrite(&self, segment: &Segment, free: u64) -> bool {
         let output_bytes = self.live_bytes_of(segment);
         let grows = output_bytes > segment.length() - segment.saved_bytes();
-        segment.compressed().is_none() || output_bytes + if grows { self.margin_bytes() } else { 0 } <= free
+        let left_bytes = if grows { self.margin_bytes() } else { self.margin_bytes().min(output_bytes) };
+        output_bytes + left_bytes <= free
     }
 
     /// Returns why the next rewrite must wait for space, if it must. `compresses` says whether the store compresses its

@@ -2,9 +2,9 @@
 //!
 //! Every record is verified before it is returned, and a scan ends at its first error.
 
-use super::contents::Contents;
+use super::contents::{Contents, OTHER_RECORDS};
 use super::header::HEADER_BYTES;
-use super::load::{OTHER_RECORDS, Summary, read_footer, rebuild_footer};
+use super::load::{Summary, read_footer, rebuild_footer};
 use super::record::{FRAME_BYTES, Parts, decode, framed_length};
 use super::segment::Segment;
 use crate::error::DiskError;

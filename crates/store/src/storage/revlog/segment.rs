@@ -7,7 +7,7 @@
 
 use super::compressed::CompressedFile;
 use super::condition::Condition;
-use super::contents::Contents;
+use super::contents::{Contents, OTHER_RECORDS};
 use super::header::{
     COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode_header, encode_header_of, is_intact_header,
 };
@@ -345,6 +345,9 @@ impl Segment {
 
     /// Fills `target` from the file, substituting the repaired records that other members have supplied.
     fn fill_from_file(&self, target: &mut [u8], offset: u64) -> Result<(), DiskError> {
+        if self.condition.is_foreign() {
+            return Err(self.corrupt(offset, OTHER_RECORDS));
+        }
         if self.condition.is_patched() {
             self.condition.fill(target, offset, &|target, offset| self.fill_as_it_is(target, offset))?;
         } else {
