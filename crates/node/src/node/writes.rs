@@ -88,16 +88,14 @@ impl Node {
             self.hard_state = hard_state;
             self.hard_state_unwritten = Some(hard_state);
         }
-        if self.durable_term < self.hard_state.term && self.consensus.is_leader() {
-            // A sole voter becomes the leader before its new term is on disk. Hold back its messages until the term is
-            // durable. Without this wait, it could send entries to a learner, crash, and forget the term. It would lead
-            // that term a second time, and could send different entries with the same index and term.
+
+        let changes_members = round.committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
+        if self.must_hold_messages(changes_members) {
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
         // Force a write of the commit index if a membership change was committed. The change may be applied only after
         // that index is on disk; `hand_out` explains why.
-        let changes_members = round.committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
         if changes_members {
             self.hard_state_unwritten = Some(self.hard_state);
         }
@@ -151,6 +149,20 @@ impl Node {
             }
             self.hand_out(round.committed, changes_members);
         }
+    }
+
+    /// Returns whether a leader's messages must wait for its writes, which they normally do not. Both cases concern a
+    /// sole voter, which no other voter can remind of what it forgets in a crash.
+    fn must_hold_messages(&self, changes_members: bool) -> bool {
+        // A sole voter becomes the leader before its new term is on disk. If it sent entries to a learner and then
+        // crashed, it would lead that term a second time, and could send other entries with the same index and term.
+        let is_term_unwritten = self.durable_term < self.hard_state.term;
+
+        // No one may learn that the last other voter was removed before this member's commit index is on disk. That
+        // voter could leave for good, and after a crash this member would wait forever for its vote.
+        let is_change_unwritten = changes_members || !self.applies_held.is_empty();
+
+        self.consensus.is_leader() && (is_term_unwritten || (is_change_unwritten && self.consensus.is_sole_voter()))
     }
 
     /// Writes the commit index to the log once it has been unchanged for a tick. Normally it is written together with

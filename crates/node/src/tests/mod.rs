@@ -2,6 +2,7 @@
 
 mod acks;
 mod cluster;
+mod last_voter;
 mod leases;
 mod rejoining;
 mod safety;
