@@ -4,6 +4,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -39,6 +40,13 @@ func TestATemplateIsCheckedRenamedAndReloaded(t *testing.T) {
 		t.Errorf("the mode is %v", found.Mode())
 	}
 
+	// A signal that came before the end of the reload would leave it due.
+	Eventually(t, ReadyLimit, "the end of the reload", func() error {
+		if due, _ := filepath.Glob(s.path(".quorate-render-*/reload")); len(due) > 0 {
+			return Wanted("%v", due)
+		}
+		return nil
+	})
 	p.Process.Signal(syscall.SIGTERM)
 	p.endsWith(0, "")
 	s.run(0, "", append(words, "--once")...)
