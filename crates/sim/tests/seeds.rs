@@ -291,6 +291,10 @@ fn seeds_that_were_red_stay_green() {
     }
     // A queued event of a watcher needs a broken record: the watcher begins there again, and not behind its queue.
     green(&run(911, Options { integrity: true, rot: true, ..Options::default() }), " --rot --integrity");
+    // A read fails while a compressed file is opened: that is no damage, and the next start succeeds.
+    green(&run(33, Options { locks: true, ..Options::default() }), " --locks");
+    // Only a learner has written that the last but one voter is removed: the leader writes its commit index first.
+    green(&run(20_610, Options { rot: true, members: true, ..Options::default() }), " --rot --members");
     // Members know another one by the URL that it had before that was corrected.
     for seed in [20_821, 20_961] {
         green(&run(seed, Options { rot: true, members: true, ..Options::default() }), " --rot --members");

@@ -39,8 +39,8 @@ impl Scrub {
         Self { core, current: None, unread: unchecked.clone().into(), installs, unchecked }
     }
 
-    /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's footer
-    /// and, in a compressed file, both copies of the table that locates its records.
+    /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's name,
+    /// header and footer and, in a compressed file, both copies of the table that locates its records.
     ///
     /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
     /// saved key index reads no footers.

@@ -154,6 +154,48 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
     assert!(restarted.store.moment().records().unwrap().any(|record| record.is_err()));
 }
 
+#[test]
+fn a_read_that_fails_during_a_start_is_not_taken_for_damage() {
+    let mut sound = Member::with(&history(1, 60, 2_000), 16 << 10);
+    sound.compress().unwrap();
+    assert!(!sound.compressed().is_empty());
+
+    for reads in 0.. {
+        let disk = sound.disk.fork();
+        disk.halt_after_reads(reads);
+        match Member::open(disk, 16 << 10) {
+            Ok(_) => return assert!(reads > 20),
+            Err(error) => assert!(matches!(error, DiskError::Io { .. }), "after {reads} reads: {error}"),
+        }
+    }
+}
+
+#[test]
+fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
+    let mut random = SeededRandom::new(4);
+    let value = |number| if number < 40 { text(&mut random, 1_000) } else { noise(&mut random, 1_000) };
+    let puts = (0..90).map(value).zip(0..).map(|(value, number)| put(format!("key/{number}"), value, 0));
+    let mut sound = Member::with(&[RAISE].into_iter().chain(puts).collect::<Vec<_>>(), 16 << 10);
+    sound.compress().unwrap();
+    let paths: Vec<String> = sound.disk.paths().into_iter().filter(|path| path.ends_with(".seg")).collect();
+    assert!((1..paths.len() - 1).contains(&sound.compressed().len()));
+
+    for path in paths {
+        let damaged = sound.copy().unwrap();
+        damaged.disk.flip_bit(&path, 2, 0);
+        assert!(damaged.scrub() && damaged.disk.contents(&path) == sound.disk.contents(&path), "{path}");
+
+        let mut robbed = sound.copy().unwrap();
+        robbed.disk.remove(&path).unwrap();
+        robbed.scrub();
+        assert!(robbed.store.reader().doubt().is_some_and(|reason| reason.contains(&path)));
+        assert_eq!(robbed.store.reader().examine(), Examined::Whole);
+        robbed.store.renew();
+        robbed.maintain().unwrap();
+        robbed.copy().unwrap().assert_same(&sound, &path);
+    }
+}
+
 /// Does all background work, in the order of the apply thread.
 fn settle(member: &mut Member) {
     loop {

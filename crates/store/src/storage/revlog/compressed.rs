@@ -13,6 +13,7 @@
 
 use super::directory::{Directory, HEAD_BYTES};
 use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
+use super::unreadable::read_unless_lost;
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{DiskFile, read_exact_at};
 use std::cell::RefCell;
@@ -37,24 +38,21 @@ impl CompressedFile {
     }
 
     /// Reads one of the two directories. Returns `None` if neither is intact.
-    pub(super) fn open(file: Arc<dyn DiskFile>) -> Option<Self> {
-        let length = file.len().ok()?;
-        let read = |offset: u64, bytes: u32| {
-            let is_within = offset + u64::from(bytes) <= length;
-            Directory::decode(&is_within.then(|| read_exact_at(&*file, offset, bytes as usize))?.ok()?)
-        };
-        let first = || {
-            let head = read_exact_at(&*file, HEADER_BYTES.into(), HEAD_BYTES).ok()?;
-            read(HEADER_BYTES.into(), Directory::announced_bytes(&head))
-        };
-        let last = || {
-            let end = length.checked_sub(4)?;
-            let bytes = u32_at(&read_exact_at(&*file, end, 4).ok()?, 0);
-            read(end.checked_sub(bytes.into())?, bytes)
+    pub(super) fn open(file: Arc<dyn DiskFile>) -> io::Result<Option<Self>> {
+        let read = |offset: u64, bytes: u32| -> io::Result<Option<Directory>> {
+            Ok(read_unless_lost(&*file, offset, bytes as usize)?.and_then(|bytes| Directory::decode(&bytes)))
         };
 
-        let directory = first().or_else(last)?;
-        Some(Self { file, directory })
+        if let Some(head) = read_unless_lost(&*file, HEADER_BYTES.into(), HEAD_BYTES)?
+            && let Some(directory) = read(HEADER_BYTES.into(), Directory::announced_bytes(&head))?
+        {
+            return Ok(Some(Self { file, directory }));
+        }
+
+        let end = file.len()?.saturating_sub(4);
+        let Some(bytes) = read_unless_lost(&*file, end, 4)?.map(|tail| u32_at(&tail, 0)) else { return Ok(None) };
+        let Some(start) = end.checked_sub(bytes.into()) else { return Ok(None) };
+        Ok(read(start, bytes)?.map(|directory| Self { file, directory }))
     }
 
     /// Returns the length of the segment before compression.
@@ -90,11 +88,7 @@ impl CompressedFile {
     /// Reads the CRC-32C of each record's payload. Returns `None` if the list is broken.
     pub(super) fn read_checksums(&self) -> Option<Vec<u32>> {
         let (position, length) = self.checksums_place();
-        if position + length > self.file.len().ok()? {
-            return None;
-        }
-
-        let bytes = read_exact_at(&*self.file, position, length as usize).ok()?;
+        let bytes = read_unless_lost(&*self.file, position, length as usize).ok()??;
         let (list, checksum) = bytes.split_last_chunk()?;
         let is_intact = crc32c::crc32c(list) == u32::from_le_bytes(*checksum);
         is_intact.then(|| list.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
@@ -193,6 +187,10 @@ impl DiskFile for CompressedFile {
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync()
+    }
+
+    fn is_removed(&self) -> bool {
+        self.file.is_removed()
     }
 
     fn set_len(&self, _length: u64) -> io::Result<()> {

@@ -33,6 +33,7 @@ mod segment;
 mod sizes;
 mod span;
 mod syncing;
+mod unreadable;
 mod view;
 
 #[cfg(test)]

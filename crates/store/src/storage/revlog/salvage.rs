@@ -113,7 +113,8 @@ fn as_compressed(file: &Arc<dyn DiskFile>, reference: &SegmentRef) -> Option<Arc
     if !reference.sealed || header == encode_header(reference.id) || file.len().ok()? == reference.length {
         return None;
     }
-    let compressed = CompressedFile::open(file.clone()).filter(|file| file.segment_bytes() == reference.length)?;
+    let compressed =
+        CompressedFile::open(file.clone()).ok()?.filter(|file| file.segment_bytes() == reference.length)?;
     Some(Arc::new(compressed))
 }
 

@@ -13,9 +13,10 @@ use super::header::{
 };
 use super::record::{Location, Record, decode};
 use super::span::Span;
+use super::unreadable::{is_bad_block, read_unless_lost};
 use crate::error::DiskError;
 use crate::kv::encode::u32_at;
-use crate::storage::disk::{Disk, DiskFile, read_exact_at};
+use crate::storage::disk::{Disk, DiskFile};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quorate_proto::quoratepb::SegmentRef;
@@ -27,8 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 const NAME_SUFFIX: &str = ".seg";
-/// The Unix error number for a disk block that cannot be read.
-const EIO: i32 = 5;
 
 /// Returns the path of a segment's file.
 pub(crate) fn segment_path(folder: &str, id: u32) -> String {
@@ -57,6 +56,8 @@ pub(crate) struct Segment {
     condition: Condition,
     /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
+    /// Whether a compressed copy has taken the plain file's name, or is about to.
+    has_copy: AtomicBool,
 }
 
 /// The file of a segment. Both forms read as the same bytes.
@@ -119,6 +120,7 @@ impl Segment {
             state,
             condition: Condition::default(),
             is_deleted,
+            has_copy: AtomicBool::new(false),
         })
     }
 
@@ -133,16 +135,18 @@ impl Segment {
             _ => DiskError::io(&path, error),
         })?;
 
-        let header = read_exact_at(&*file, 0, HEADER_BYTES as usize).unwrap_or_default();
+        let header = read_unless_lost(&*file, 0, HEADER_BYTES as usize).map_err(|error| DiskError::io(&path, error))?;
+        let header = header.unwrap_or_default();
         if header == encode_header_of(id, COMPRESSED_VERSION) {
             return Self::open_compressed(id, path, file, length);
         }
 
         // A compressed file can do without its header, because each of its directories identifies it as well.
-        if !is_intact_header(&header)
-            && let Ok(segment) = Self::open_compressed(id, path.clone(), file.clone(), length)
-        {
-            return Ok(segment);
+        if !is_intact_header(&header) {
+            match Self::open_compressed(id, path.clone(), file.clone(), length) {
+                Err(DiskError::Corrupt { .. }) => {}
+                opened => return opened,
+            }
         }
 
         let mut file_length = file.len().map_err(|error| DiskError::io(&path, error))?;
@@ -157,7 +161,7 @@ impl Segment {
     }
 
     fn open_compressed(id: u32, path: String, file: Arc<dyn DiskFile>, length: u64) -> Result<Arc<Self>, DiskError> {
-        let Some(file) = CompressedFile::open(file) else {
+        let Some(file) = CompressedFile::open(file).map_err(|error| DiskError::io(&path, error))? else {
             return Err(DiskError::corrupt(
                 path,
                 HEADER_BYTES.into(),
@@ -212,10 +216,15 @@ impl Segment {
         }
     }
 
-    /// Reads from a compressed copy from now on. Reads in progress finish with the plain file.
-    pub(super) fn use_compressed(&self, copy: CompressedFile) {
+    /// Gives the file's name to the compressed copy at `path`, and reads from that copy from now on. Reads in progress
+    /// finish with the plain file.
+    pub(super) fn use_compressed(&self, disk: &dyn Disk, path: &str, copy: CompressedFile) -> Result<(), DiskError> {
+        self.has_copy.store(true, Ordering::Release);
+        disk.rename(path, &self.path).map_err(|error| DiskError::io(path, error))?;
+
         let plain = mem::replace(&mut *self.file.write(), File::Compressed(Arc::new(copy)));
         drop(plain);
+        Ok(())
     }
 
     /// Returns by how much the file is smaller than the segment.
@@ -371,7 +380,7 @@ impl Segment {
                 Ok(count) => done += count,
                 // A bad block is treated like any other broken record. It does not imply that writes to other blocks
                 // fail.
-                Err(error) if error.raw_os_error() == Some(EIO) => {
+                Err(error) if is_bad_block(&error) => {
                     return Err(self.corrupt(position, format!("a block that the disk cannot read ({error})")));
                 }
                 Err(error) => return Err(self.io(error)),
@@ -451,6 +460,37 @@ impl Segment {
         self.file().write_at(footer, offset.into()).map_err(|error| self.io(error))?;
         self.sync()?;
         self.written.store(u64::from(offset) + footer.len() as u64, Ordering::Release);
+        Ok(())
+    }
+
+    /// Writes the header again if it is broken, and likewise the two directories of a compressed file.
+    pub(super) fn repair_ends(&self) -> Result<(), DiskError> {
+        if let Some(file) = self.compressed() {
+            return file.write_ends(self.id).map_err(|error| self.io(error));
+        }
+
+        let file = self.file();
+        let header = encode_header(self.id);
+        let is_written = self.written() >= HEADER_BYTES.into();
+        if !is_written || read_unless_lost(&*file, 0, header.len()).is_ok_and(|found| found == Some(header.into())) {
+            return Ok(());
+        }
+        file.write_at(&header, 0).map_err(|error| self.io(error))?;
+
+        // While the log's writer still has to sync the file, a second sync could take an error away from it.
+        if self.is_durable() { self.sync() } else { Ok(()) }
+    }
+
+    /// Returns an error if someone else has removed the file. It can still be read, until the member stops.
+    pub(super) fn check_presence(&self) -> Result<(), DiskError> {
+        // The plain file also loses its name to its compressed copy, and is in use for a moment after that.
+        let is_lost = match self.compressed() {
+            Some(file) => file.is_removed(),
+            None => self.file().is_removed() && !self.has_copy.load(Ordering::Acquire),
+        };
+        if is_lost {
+            return Err(self.corrupt(0, "the file was removed while it was in use"));
+        }
         Ok(())
     }
 

@@ -1,0 +1,27 @@
+//! Tells a damaged file from a read that merely failed.
+//!
+//! The two need different remedies. Damage lasts, and the member must be repaired or replaced. Any other error, such as
+//! a timeout of a network disk, may be gone at the next start.
+
+use crate::storage::disk::{DiskFile, read_exact_at};
+use std::io;
+
+/// The Unix error number for a disk block that cannot be read.
+const EIO: i32 = 5;
+
+/// Returns whether the error means that the disk has lost the bytes that were asked for.
+pub(super) fn is_bad_block(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(EIO)
+}
+
+/// Reads `length` bytes at `offset`. Returns `None` if the file ends before them, or if they lie in a bad block.
+pub(super) fn read_unless_lost(file: &dyn DiskFile, offset: u64, length: usize) -> io::Result<Option<Vec<u8>>> {
+    if offset + length as u64 > file.len()? {
+        return Ok(None);
+    }
+    match read_exact_at(file, offset, length) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if is_bad_block(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
