@@ -1,11 +1,12 @@
-//! Two limits that all watch streams share: the number of events handed to watchers before the hub's lock is released,
-//! and the memory of all queues together.
+//! Two limits that all watch streams share: the number of events that the hub offers to watchers each time it holds its
+//! lock, and the memory of all queues together.
 //!
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Bounds how long the hub's lock is held: the maximum number of events that the hub tries to queue before it releases
-/// the lock. An event counts once for each watcher. Queueing this many events takes about 0.1 s.
+/// Limit on the events that the hub offers to watchers each time it holds its lock. An event counts once for each
+/// watcher. At the limit, the hub refuses to start another revision for any watcher, and the refused watchers read from
+/// history later. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
 /// Bounds the memory held for clients that have stopped reading. The hub drops a stream's queue if the client reads
 /// nothing while more than this many bytes are added to the queues of all streams together.

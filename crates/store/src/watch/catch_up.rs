@@ -343,8 +343,9 @@ impl Registry {
         given
     }
 
-    /// Moves a watcher on after a read of history has given it all its events below revision `next`. If it has caught
-    /// up, it gets further events as they are published. Otherwise it waits for another read, from `next` on.
+    /// Sets the next stage of a watcher whose events below revision `next` are all queued or sent. A watcher that has
+    /// caught up becomes synced. Any other watcher waits for another read, from `next` on. Does nothing if the
+    /// watcher's stage changed during the read.
     fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
         if !self.is_unchanged(near) {
             return;

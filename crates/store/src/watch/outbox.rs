@@ -13,9 +13,9 @@ use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Limit on the bytes of past events, read from the log, in one stream's queue. It is low, because more can be read
-/// when the client is ready. Newly published events have a separate limit (`StreamLimits`). That one can be higher,
-/// because all streams share one copy of such an event.
+/// Limit on the bytes of events from history in one stream's queue. The limit is low, because the hub can read more
+/// when the client is ready. The separate limit for newly published events (`StreamLimits::queue_bytes_max`) can be
+/// higher, because all streams share one copy of such an event.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A revision is
 /// never split, so it can overfill the queue; this constant bounds the excess. The first watcher to get the revision is
@@ -89,9 +89,9 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// Used to detect a client that has stopped reading. [`Budget::now`] counts the bytes ever queued for all streams.
-    /// This field saves that count whenever the client reads, or has nothing to read. If the count grows far beyond the
-    /// saved value, the hub drops this stream's queue.
+    /// The total bytes ever queued for all streams ([`Budget::now`]) when this stream last took from its queue, or last
+    /// got an event with no other revision ahead of it. If the total grows far beyond this value, the client has
+    /// stopped reading, and the hub drops this stream's queue.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -272,9 +272,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue holds nothing older than this revision, so the client is keeping up. Record that in `moved_at`,
-            // which the hub uses to detect clients that have stopped reading. Without this update, one huge revision
-            // could make the client look stalled, and the hub would drop its queue.
+            // The queue is empty or begins with this revision, so the client is keeping up. Record that in `moved_at`.
+            // Otherwise one huge revision could make the hub conclude that the client has stopped reading, and drop the
+            // queue.
             self.moved_at = budget.now();
         }
 

@@ -4,9 +4,9 @@
 //! batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. History is read in
 //! [`super::catch_up`], outside the lock.
 //!
-//! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind waits for history,
-//! either in the *near queue*, whose watchers are served in order of arrival, or for a scan of the log that the
-//! watchers far behind share.
+//! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind gets its history in
+//! one of two ways. The *near queue* serves its watchers in order of arrival. The *shared scan* reads the log once for
+//! the watchers that are far behind. A watcher is *parked* while it waits for room in its stream's queue.
 
 use super::budget::{Budget, RevisionSize};
 use super::catch_up::SharedScan;
@@ -26,8 +26,7 @@ pub(super) const BATCH: usize = 1_024;
 /// A watcher that is behind by fewer revisions than this waits in a FIFO queue for a read of its history
 /// (`Stage::Near`). A watcher that is further behind usually waits to join a shared scan of the log (`Stage::Far`).
 const NEAR_REVISIONS: i64 = 4_096;
-/// A watcher is *parked* while it waits for room in its stream's queue. Each time items are taken from that queue, at
-/// most this many parked watchers resume.
+/// Maximum number of parked watchers that resume each time their stream takes items from its queue.
 const UNPARKED: usize = 256;
 
 /// Limit on wasted work in one call of `publish`. A watcher that has fallen behind, or whose stream is closed, stays in
@@ -241,6 +240,9 @@ impl Registry {
     /// Schedules a watcher to read history from revision `from` on. `is_dense` means that the watcher matched many of
     /// the records that were last read for it. Such a watcher does not wait for the shared scan of the log
     /// (`Stage::Far`), however far behind it is.
+    ///
+    /// If `from` is not published yet, the watcher becomes synced instead. If its stream's queue has no room for
+    /// history, the watcher is parked.
     pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
@@ -329,8 +331,8 @@ impl Registry {
                 });
 
                 // Wake the history reader's thread from time to time, so that it drops the queues of clients that have
-                // stopped reading (`sweep_stale`). The argument names a stream to wake if there is no such thread. Pass
-                // 0, which matches no stream.
+                // stopped reading (`sweep_stale`). No stream has the id 0, so the call wakes nothing if the hub has no
+                // such thread.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -371,7 +373,8 @@ impl Registry {
         wasted
     }
 
-    /// Cleans up `Lists::synced`: removes every watcher that has fallen behind or whose stream is closed.
+    /// Parks every watcher that has just fallen behind, and removes the watchers of closed streams from `self.lists`.
+    /// Parking takes a watcher out of `Lists::synced` (see `set_stage`), so `publish` stops visiting both kinds.
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {
