@@ -21,12 +21,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// During a disk stall, up to `NodeConfig::waiting_max` commands queue up. When the disk recovers, they all commit at
 /// once. This limit has the same value, so that such a burst causes no refusals.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
-/// Size of the committed but unapplied entries above which new commands are refused, bytes.
+/// New commands are refused while more than this many bytes of committed entries wait to be applied.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a command adds to a batch besides its own encoding: the field's tag and length.
 const COMMAND_OVERHEAD_BYTES: usize = 6;
-/// Maximum total size of the commands that a follower keeps after forwarding them, so that it can retry them, bytes.
-/// Above this size it forgets the oldest. If the leader then rejects a forgotten command, its caller times out.
+/// A follower keeps at most this many bytes of forwarded commands for a retry. Above this size the follower forgets the
+/// oldest commands. If the leader then rejects a forgotten command, that command's caller times out.
 const FORWARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum number of waiting membership changes.
@@ -494,7 +494,7 @@ impl Proposals {
     }
 
     /// Records that a snapshot replaces the entries up to `index`. This member never sees those entries, so it cannot
-    /// know which of its commands they contain. It therefore stops retrying the commands that they might contain.
+    /// know which of its commands they contain. A command that might be in the snapshot is therefore not retried.
     pub(crate) fn skipped_entries(&mut self, index: u64) {
         self.unseen_sequence = self.sequence;
         self.written.retain(|written| written.index > index);
@@ -526,7 +526,7 @@ impl Proposals {
         changes
     }
 
-    /// Returns the size of the committed batches that the store has not applied, bytes.
+    /// Returns how many bytes of committed batches wait to be applied.
     pub(crate) fn unapplied_bytes(&self) -> usize {
         self.backlog_bytes
     }

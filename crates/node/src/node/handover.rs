@@ -150,8 +150,8 @@ impl Node {
         }
     }
 
-    /// Checks the progress of the disk and the store, once per tick. A leader hands over if an fsync or the application
-    /// of an entry takes longer than an election timeout.
+    /// Checks the progress of the disk and the store, once per tick. A leader hands over if it needs longer than an
+    /// election timeout to sync a write or to apply an entry.
     pub(super) fn hand_over_when_stalled(&mut self) {
         let writing = (!self.writes.is_empty()).then_some(self.write_persisted);
         let applying = (self.applied < self.consensus.handed_out()).then_some(self.applied);

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 /// The `message_type` of a snapshot that is sent to replace another member's broken store. It is not one of Raft's
 /// types, and these messages are never passed to Raft.
 const REPAIR: u32 = 1_000;
-/// How long a member with a broken store waits for a replacement before it asks another member, in election timeouts. A
-/// small store arrives within this time. A large one may not, and then a second member starts to send its store too.
+/// Number of election timeouts that a member with a broken store waits for a replacement before it asks another member.
+/// A small store arrives within this time. A large one may not, and then a second member starts to send its store too.
 /// The receiver refuses that second transfer while the first one is running.
 const ASK_ELECTIONS: u64 = 10;
 

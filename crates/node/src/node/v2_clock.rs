@@ -11,10 +11,10 @@ use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
 use quorate_store::meta::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
-/// Maximum difference between the v2 clock and the wall clock before the leader shifts the v2 clock, ns.
+/// The leader shifts the v2 clock when it differs from the wall clock by more than this many nanoseconds.
 const DRIFT_NS_MAX: u64 = 500_000_000;
-/// Interval at which the leader writes the v2 clock's time into the log while any key has a deadline, ms. After a
-/// restart of all members the clock resumes from the last time in the log, so it goes back by at most this much.
+/// Milliseconds between the leader's writes of the v2 time into the log, while any key has a deadline. After a restart
+/// of all members the clock resumes from the last time in the log, so it goes back by at most this much.
 const READING_INTERVAL_MS: u64 = 1_000;
 
 /// A clock's value, and the time on this member's steady clock at which it had that value.

@@ -20,9 +20,9 @@ use quorate_store::store::Position;
 const CATCH_UP_FACTOR: usize = 32;
 /// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// Maximum size of the committed entries that wait to be applied, bytes. Above it, a member accepts no more log
-/// entries. Most client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. Lease renewals and revocations
-/// are not, and may use the room between the two limits.
+/// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied. Most
+/// client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. Lease renewals and revocations are not, and
+/// may use the room between the two limits.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
@@ -33,7 +33,7 @@ pub(super) struct Write {
     pub(super) round: u64,
     /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
-    /// Memory that the entries of this write take, bytes.
+    /// Bytes of memory that the entries of this write take.
     bytes: usize,
     /// The data to write, or `None` once `release_writes` has sent it to the disk. The data waits here while the store
     /// installs a snapshot.
@@ -151,15 +151,15 @@ impl Node {
         }
     }
 
-    /// Returns whether a leader's messages must wait for its writes, which they normally do not. Both cases concern a
-    /// sole voter, which no other voter can remind of what it forgets in a crash.
+    /// Returns whether a leader's messages must wait until its writes are durable. Normally they need not wait. The two
+    /// exceptions below concern a sole voter: after a crash, no other voter can tell it what it has forgotten.
     fn must_hold_messages(&self, changes_members: bool) -> bool {
         // A sole voter becomes the leader before its new term is on disk. If it sent entries to a learner and then
         // crashed, it would lead that term a second time, and could send other entries with the same index and term.
         let is_term_unwritten = self.durable_term < self.hard_state.term;
 
-        // No one may learn that the last other voter was removed before this member's commit index is on disk. That
-        // voter could leave for good, and after a crash this member would wait forever for its vote.
+        // The removal of the last other voter must not be announced before this member's commit index is on disk. The
+        // removed voter could leave for good, and after a crash this member would wait forever for its vote.
         let is_change_unwritten = changes_members || !self.applies_held.is_empty();
 
         self.consensus.is_leader() && (is_term_unwritten || (is_change_unwritten && self.consensus.is_sole_voter()))

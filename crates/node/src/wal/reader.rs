@@ -213,9 +213,9 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // The previous segment ended with the entry `index`, which is not the last entry that was read.
-                    // There are two causes. If the writer deleted unread segments, `continue_after` skips the gap. If
-                    // reading starts mid-segment after a `seek`, there is no gap and `continue_after` does nothing.
+                    // The previous segment ended with the entry `index`, but this reader's last entry is a different
+                    // one. If the writer deleted unread segments, `continue_after` skips the gap. If a `seek` asked for
+                    // an entry in the middle of this segment, there is no gap and `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }

@@ -1,7 +1,7 @@
 //! Recovery: finds the segments of a log, replays their frames, and determines where the log ends.
 //!
-//! Recovery changes only the end of the last segment, where it rewrites the last frame and cuts off a torn frame after
-//! it. It guarantees the following:
+//! Recovery changes only the end of the last segment: it rewrites the last valid frame, and cuts off a torn frame that
+//! follows. Recovery guarantees the following:
 //!
 //! - Synced bytes are either read as they were written, or recovery fails and names the file and the offset.
 //! - Only bytes after the last valid frame are cut off.

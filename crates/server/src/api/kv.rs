@@ -163,8 +163,8 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
 /// from a single revision.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
-    // Try the read only if the transaction is cheap, because the attempt is wasted work if the transaction turns out to
-    // write. The cost depends on the stored data, which may grow while this call waits for the read barrier. So
+    // Do not try to serve an expensive transaction as a read, because that work is wasted if the transaction turns out
+    // to write. The cost depends on the stored data, which may grow while this call waits for the read barrier. So
     // `is_cheap` runs both before and after that wait.
     let is_cheap = || {
         if !needs_allowance(operation) {

@@ -42,8 +42,8 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// Estimated CPU cost of listing one key or lease, for the thread's scheduler (`turns::made`). It takes about as long
-/// as encoding this many bytes of a reply.
+/// Listing one key or lease takes about as long as encoding this many bytes of a reply. The handlers report this cost
+/// to the thread's scheduler (`turns::made`), which measures all work in bytes.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {

@@ -59,12 +59,12 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// Estimated CPU cost of handling one request, for the thread's scheduler (`turns::made`). It takes about as long as
-/// encoding this many bytes of a reply.
+/// Handling one request takes about as long as encoding this many bytes of a reply. The stream reports this cost to the
+/// thread's scheduler (`turns::made`), which measures all work in bytes.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// Estimated fixed CPU cost of sending one event, for the thread's scheduler (`turns::made`). It takes about as long as
-/// encoding this many bytes of a reply.
+/// Sending one event, not counting its contents, takes about as long as encoding this many bytes of a reply. The stream
+/// reports this cost to the thread's scheduler (`turns::made`), which measures all work in bytes.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
@@ -101,8 +101,8 @@ struct WatchCall<B> {
     eager: EagerProgress,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
-    /// A create request that is waiting for a read barrier or a rate limit. The stream reads no further requests until
-    /// this one is handled.
+    /// A create request that waits for a rate limit, or for this member to catch up with the leader. The stream reads
+    /// no further requests until this one is handled.
     deferred: Option<DeferredRequest>,
     /// Events and notifications that were taken from the watch hub, but did not fit into the previous chunk of
     /// responses. This happens when one revision has events for many watchers.
@@ -119,7 +119,8 @@ struct WatchCall<B> {
     ending: Ending,
 }
 
-/// A client's request to create a watcher, put aside until a read barrier completes or a rate limit admits it.
+/// A request to create a watcher. It is put aside until a rate limit admits it, or until this member has caught up with
+/// the leader.
 struct DeferredRequest {
     wait: Admission,
     /// The stage from which the request continues when `wait` completes.
@@ -405,7 +406,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     }
 
     /// Authorizes a request to create a watcher, and applies the operator's limits to it. Returns `None` if the request
-    /// must wait for a read barrier or a rate limit. It is then kept in `deferred`, and authorized again afterwards.
+    /// must wait for a rate limit, or for this member to catch up with the leader. The request is then kept in
+    /// `deferred`, and authorized again after the wait.
     fn authorize(
         &mut self,
         create: &WatchCreateRequest,
@@ -539,8 +541,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.eager.forget(watch_id);
     }
 
-    /// Moves deliveries from `unsent` into the chunk until the chunk is full. Records the time since `started` in the
-    /// watch latency metrics.
+    /// Moves deliveries from `unsent` into the chunk until none is left or the chunk reaches twice `CHUNK_BYTES`.
+    /// Records the time since `started` in the watch latency metrics.
     fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
         let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
