@@ -45,7 +45,7 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// Interval at which background lease renewals are sent to the node.
+/// Minimum time between a client thread's previous batch of lease requests and its next batch of background renewals.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
@@ -253,8 +253,7 @@ impl MemberHandle {
         }
     }
 
-    /// Returns the cluster-wide clocks. For example, the cluster's time of day is the median of the members' wall
-    /// clocks.
+    /// Returns the clocks that all members share, such as the cluster's time of day (the median of their wall clocks).
     pub fn cluster_clock(&self) -> &ClusterClock {
         &self.inner.parts.cluster_clock
     }
@@ -337,9 +336,8 @@ impl MemberHandle {
         )
     }
 
-    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, this method stores the
-    /// command's id in it before returning. With that id, the caller can later get the command's timing from
-    /// [`Self::stages`].
+    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, it receives the command's id
+    /// before this method returns. With that id, the caller can later get the command's timing from [`Self::stages`].
     pub fn propose_noted<'a>(
         &'a self,
         connection: u32,

@@ -1,8 +1,8 @@
 //! Tables of the callers that wait for the outcome of a command, for a read index, or for a reply about a lease. This
 //! module also assigns the ids of local commands.
 //!
-//! No entry stays forever. It leaves its table when it is answered, refused or abandoned, when its deadline passes, or
-//! when the member stops. Each table is bounded, and a full table refuses new callers at once.
+//! No caller waits forever. A caller leaves its table when it is answered or refused, when it gives up, when its
+//! deadline passes, or when the member stops. Each table is bounded, and a full table refuses new callers at once.
 //!
 //! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. This saves system calls
 //! in two ways. The thread is woken once per batch, not once per caller. And all callers of a batch produce their
@@ -220,8 +220,8 @@ impl Waiting {
         &self.timeline
     }
 
-    /// Registers a command of `bytes` that arrived on `connection`. Returns the command's id and the receiver for its
-    /// outcome.
+    /// Registers a command that arrived on `connection`. `bytes` is the command's encoded size. Returns the command's
+    /// id and the receiver for its outcome.
     pub fn enter_command(
         &self,
         connection: u32,
@@ -258,7 +258,7 @@ impl Waiting {
         self.commands.lock().waiters.len()
     }
 
-    /// Queues the outcomes of commands for delivery. It locks the table once for all of them.
+    /// Queues the outcomes of commands for delivery. The table of commands is locked only once for all of them.
     pub fn answer_commands(&self, answers: impl IntoIterator<Item = (u64, CommandAnswer)>) {
         let mut ready = Vec::new();
         {

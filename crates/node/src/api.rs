@@ -23,9 +23,9 @@ pub struct NodeConfig {
     pub election_ticks: usize,
     /// Length of a tick, ms.
     pub tick_ms: u64,
-    /// Maximum size of the commands in one log entry, bytes. A larger command gets an entry of its own.
+    /// Maximum number of bytes of commands in one log entry. A larger command gets an entry of its own.
     pub entry_bytes_max: usize,
-    /// Maximum size of the applied entries that stay in memory for lagging followers, bytes. A follower that needs
+    /// Maximum number of bytes of applied entries that stay in memory for lagging followers. A follower that needs
     /// older entries gets a snapshot.
     pub log_bytes_max: usize,
     /// Maximum number of commands that wait to be proposed or forwarded. Further commands are refused.
@@ -33,8 +33,8 @@ pub struct NodeConfig {
     /// Maximum number of waiting linearizable reads, and separately of waiting lease requests. Further ones are
     /// refused.
     pub reads_max: usize,
-    /// Maximum time that a command, read or lease request may wait in the node, ms. After that it is refused. A request
-    /// waits, for example, while there is no leader.
+    /// How many ms a command, read or lease request may wait in the node before it is refused. A request waits, for
+    /// example, while there is no leader.
     pub waiting_ms_max: u64,
     /// Seed for the random election jitter.
     pub seed: u64,

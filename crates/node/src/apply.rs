@@ -150,8 +150,8 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. While it may be damaged or an entry is partly applied ([`Self::is_at_rest`] is false), the driver
-    /// must not change it, except to carry out a [`Step`].
+    /// The store. While [`Self::is_at_rest`] is false, the store may be damaged or hold a partly applied entry. The
+    /// driver must then change the store only to carry out a [`Step`].
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.

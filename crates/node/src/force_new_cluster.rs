@@ -35,8 +35,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         recovered.entries.clear();
     }
 
-    // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. This function ends
-    // by marking the whole log as committed, so the entry would otherwise remove the only surviving member.
+    // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. The whole log is
+    // marked as committed below, so that entry would otherwise remove the only surviving member.
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
     recovered.entries.truncate(end.unwrap_or(usize::MAX));

@@ -51,10 +51,10 @@ pub struct Node {
     feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
-    /// The time at which the newest input was handled, on this member's steady clock, ms.
+    /// When the newest input was handled, in ms on this member's steady clock.
     now_ms: u64,
-    /// The term in which this process started. If a follower forwarded commands in this term or an earlier one, the
-    /// node drops them: this member may already have proposed them before it restarted.
+    /// The term in which this process started. The node drops commands that a follower forwarded in that term or an
+    /// earlier one, because this member may already have proposed them before it restarted.
     start_term: u64,
     role: Role,
     last_leader: u64,
@@ -444,8 +444,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // Forwarding pauses when the leader rejects forwarded commands. End any such pause. Then fail the commands and
-        // reads that have waited too long.
+        // A follower stops forwarding commands when the leader rejects some. Let forwarding resume. Then fail the
+        // commands and reads that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);

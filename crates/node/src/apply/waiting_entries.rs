@@ -5,7 +5,7 @@
 use crate::api::{CommittedEntry, Payload};
 use std::collections::VecDeque;
 
-/// Maximum total size of the committed entries that are held while a corrupt store waits to be replaced, in bytes.
+/// Maximum number of bytes of committed entries that are held while the store is in quarantine.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
 /// The held entries, in log order.

@@ -19,8 +19,8 @@ struct Sent {
     index: u64,
     /// Ticks until the append may be repeated.
     ticks_left: usize,
-    /// Total number of ticks for which repetitions of the append are suppressed; `ticks_left` counts down from it. It
-    /// doubles each time the append is sent again.
+    /// Length of the whole pause, in ticks, and the initial value of `ticks_left`. The pause doubles each time the
+    /// append is sent again.
     pause_ticks: usize,
 }
 

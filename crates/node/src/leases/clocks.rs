@@ -10,9 +10,9 @@ use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::apply::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Time that the leader waits beyond a lease's deadline before it expires the lease, ms. Times are rounded down to
-/// whole milliseconds at a renewal and whenever a deadline is sent to another member, which can make the deadline
-/// slightly early. This margin makes up for that.
+/// How many ms the leader waits beyond a lease's deadline before it expires the lease. Times are rounded down to whole
+/// milliseconds at a renewal and whenever a deadline is sent to another member, which can make the deadline slightly
+/// early. This margin makes up for that.
 const ROUNDING_MS: u64 = 5;
 
 /// The TTL and deadline of a lease whose grant the store has applied.
@@ -23,8 +23,8 @@ struct Clock {
     /// Identifies the lease's grant, or its latest renewal that went through the Raft log. The store numbers these
     /// events in one sequence for all leases; see [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
-    /// The sequence number of the newest change of this deadline, and its key in `Order::by_sequence`. Only a leader
-    /// uses it, to find the deadlines that a follower lacks.
+    /// The sequence number of the newest change of this deadline. `Order::by_sequence` lists the lease under this
+    /// number. Only a leader uses the number, to find the deadlines that a follower lacks.
     sequence: u64,
 }
 
@@ -53,14 +53,16 @@ struct Order {
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     ahead: BTreeMap<i64, Ahead>,
-    /// The sequence number of the newest lease grant or renewal that the local store has applied (see
-    /// `Lease::renewals`).
+    /// The highest `Clock::renewals` so far. It identifies the newest grant or renewal that the local store has
+    /// applied.
     renewals_applied: u64,
     order: Option<Order>,
 }
 
 impl LeaseClocks {
-    /// Loads the leases of a store that was opened or installed. A lease that is already known keeps its deadline.
+    /// Loads the leases of a store that was opened or installed. A lease that is already known with the same `renewals`
+    /// keeps its deadline. A lease that was just imported from etcd gets at most the time that it had left there
+    /// (`remaining_s`).
     pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
         let known = std::mem::take(&mut self.by_id);
         for &LeaseRecord { id, ttl_s, renewals, remaining_s } in records {

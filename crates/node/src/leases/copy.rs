@@ -32,7 +32,7 @@ impl LeaseCopy {
 
     /// Like [`Self::new`], but for a member's first start after an import from etcd. After a normal start, a member
     /// tells a new leader that it may have forgotten renewals, and the leader extends all leases to be safe. A member
-    /// that has never run has forgotten nothing, so it does not report this.
+    /// that has never run has forgotten nothing, so its copy causes no such extension.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
@@ -47,8 +47,8 @@ impl LeaseCopy {
         self.term
     }
 
-    /// Makes the leader send all lease deadlines again. It does so by changing `name`, the id of this follower's copy
-    /// of the deadlines. The leader sees the new id in the next heartbeat reply, and treats the copy as empty.
+    /// Makes the leader send all lease deadlines again, by changing `name`, the id of this follower's copy. The leader
+    /// sees the new id in the next heartbeat reply, and treats the copy as empty.
     pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);

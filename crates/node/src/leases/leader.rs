@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Maximum number of `LeaseExpire` commands in one log entry. The leader proposes the next such entry only after the
 /// previous one is applied, so that clients' commands get their turn in between.
 const EXPIRIES_MAX: usize = 1_000;
-/// Delay before the leader proposes a `LeaseExpire` command again, ms. A retry is needed if the store applied the
-/// command without ending the lease, for example during a CORRUPT alarm.
+/// How many ms the leader waits before it proposes a `LeaseExpire` command again. A retry is needed if the store
+/// applied the command without ending the lease, for example during a CORRUPT alarm.
 const EXPIRY_RETRY_MS: u64 = 500;
 
 /// The sender of a lease request: a member's id, and the random id of its process. The process id lets a restarted
@@ -35,8 +35,8 @@ enum Phase {
     Serving,
 }
 
-/// A reply to a lease request. It is held back until a quorum has acknowledged the leader's deadline updates up to the
-/// sequence number `sequence`.
+/// A reply to a lease request. The leader numbers its deadline changes and replies in one sequence, and `sequence` is
+/// this reply's number. The reply is held back until a quorum has acknowledged that number.
 #[derive(Debug)]
 struct Unconfirmed {
     sequence: u64,

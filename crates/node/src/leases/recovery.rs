@@ -5,8 +5,8 @@ use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest};
 use std::collections::BTreeMap;
 
-/// The first and the longest pause before an unanswered request for deadlines is repeated, in ticks. The pause doubles
-/// each time (exponential backoff), because a reply may be large and the network slow.
+/// Ticks before an unanswered request for deadlines is first repeated. The pause doubles each time (exponential
+/// backoff) up to `RETRY_TICKS_MAX`, because a reply may be large and the network slow.
 const RETRY_TICKS_MIN: u64 = 2;
 const RETRY_TICKS_MAX: u64 = 16;
 

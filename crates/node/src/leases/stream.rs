@@ -67,8 +67,8 @@ impl Stream {
         Some(LeaseUpdate { term, copy: self.copy, attempt: self.attempt, after, through, more, deadlines })
     }
 
-    /// Records the follower's acknowledgement. If it reports a gap, the stream goes back to the last change that the
-    /// follower received.
+    /// Records the follower's acknowledgement. If `ack` reports a gap, the stream goes back to the last change that the
+    /// follower received. `newest` is the leader's newest sequence number; an `ack` beyond that number is ignored.
     pub(super) fn acknowledged(&mut self, ack: LeaseUpdateAck, newest: u64) {
         if ack.copy != self.copy || ack.received.max(ack.complete) > newest {
             return;

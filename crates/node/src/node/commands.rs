@@ -15,7 +15,7 @@ use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 /// Maximum number of batches that a leader has proposed but not yet synced to its own disk. At this limit the leader
 /// proposes nothing, and new commands gather for the next batch.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
-/// Maximum time that a leader waits for its newest batch to commit before it proposes the next batch, ms. Commands that
+/// A leader waits at most this many ms for its newest batch to commit before it proposes the next batch. Commands that
 /// arrive during the wait form one batch, and share one fsync and one set of messages. Within a data center, the commit
 /// usually ends the wait. On slower networks this limit ends it, so several batches are in flight at once.
 const OVERLAP_AFTER_MS: u64 = 2;
