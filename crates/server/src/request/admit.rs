@@ -49,8 +49,9 @@ pub(crate) enum Demand {
 }
 
 impl Authorized {
-    /// Applies the operator's rate limits and bans to a call. Returns `None` if the call may proceed at once, and
-    /// otherwise a future that delays or refuses it.
+    /// Applies the operator's rate limits and blocks to a call. Returns `None` if the call may proceed at once, and
+    /// otherwise a future that delays or refuses it. A write may also be refused because the audit log cannot be
+    /// written.
     pub(crate) fn admit(&self, act: Act<'_>) -> Option<Admission> {
         let demand = match act {
             Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,

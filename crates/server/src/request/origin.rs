@@ -12,7 +12,7 @@ use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
-/// The memory estimate for a request assumes that its handler copies the request's strings this many times. For
+/// Number of copies of a request's strings that its handler is assumed to make, for the estimate of its memory. For
 /// example, a lock's name is copied into keys, ranges and transactions. The KV service is assumed to make no copies.
 const COPIES: usize = 8;
 /// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such

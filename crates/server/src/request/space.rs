@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-/// Writes that wait for space below the quota form a queue, and the first of them retries at this interval. Space may
-/// become available when the writes in flight are applied and release their reservations.
+/// The interval at which the first write in the queue (`Space::line`) tries again to reserve room. Room may become
+/// available when the writes in flight are applied and release their reservations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// A write up to this size does not queue behind writes that wait for space, if it fits below the quota at once.
 const SMALL_BYTES: u64 = 4 << 10;

@@ -27,7 +27,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// The queue divides this value by the number of connections. A large value keeps the rounding error small.
 const TURN: u64 = 1 << 16;
 
-/// This member's `Throttle` for each rate limit and each ban that the operator has set.
+/// This member's `Throttle` for each rate limit and each block that the operator has set.
 #[derive(Default)]
 pub(super) struct Throttles(RwLock<Current>);
 

@@ -90,9 +90,9 @@ impl Authorized {
 
         self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // The `costly_writes` queue serves its waiting lines fairly. Each connection gets two lines, so that its light
-        // writes do not wait behind its heavy writes. This matters for a proxy, whose one connection carries the writes
-        // of many clients.
+        // The `costly_writes` queue is fair between connection numbers. Give each connection two numbers (`line`), so
+        // that its light writes do not wait behind its heavy writes. This matters for a proxy, whose one connection
+        // carries the writes of many clients.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
@@ -104,9 +104,11 @@ impl Authorized {
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
-    /// Reserves room below the storage quota for the bytes that the operation stores, waiting for that room if
-    /// necessary. A write of a flooding connection then waits for a place in `write_window`. Then proposes the
-    /// operation.
+    /// Reserves room below the storage quota for the bytes that the operation stores, and then proposes the operation.
+    /// Waits for that room if necessary.
+    ///
+    /// If the connection floods the member with calls, the write may also have to wait for a place in `write_window`.
+    /// That window limits how many writes of such connections are in flight.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
         let (member, gate) = (self.member(), self.gate());
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
@@ -121,7 +123,7 @@ impl Authorized {
                 Some(room) => room,
                 None => gate.space.reserve(member, bytes, || self.is_upkeep(&operation)).await?,
             };
-            // The window comes last, so that no write occupies it while waiting for something other than the log.
+            // Enter the write window last, so that a write holds its place there only while it waits for the log.
             let _place = if gives_way { self.enter_window(bytes).await } else { None };
             self.send_within(room, operation, allowance).await
         }))

@@ -34,8 +34,8 @@ pub const WORK_MAX: u64 = 512 << 20;
 const OPERATION_WORK: u64 = 1 << 10;
 /// The factor by which sorting a key or value costs more than visiting it.
 const SORT_FACTOR: u64 = 4;
-/// A put with `ignore_value` keeps the key's old value, so it must read that value, verify it and write it again. Its
-/// work is this many times the work of only reading the value.
+/// The factor by which a put with `ignore_value` costs more than reading the key's old value. Such a put keeps the old
+/// value, so it must read that value, verify it and write it again.
 const KEEP_FACTOR: u64 = 3;
 /// Maximum number of operations and comparisons in a plain transaction (see `is_plain`). A larger transaction always
 /// has its cost measured before it is proposed.

@@ -2,7 +2,7 @@
 //!
 //! Applying a compaction command only makes the store refuse reads below its revision. The rest happens here, for one
 //! command at a time: hash the versions up to that revision, prune the unreachable versions from the index and mark
-//! their records dead. When no command is waiting, segments are rewritten to free the space.
+//! their records dead. When no compaction command is waiting, segments are rewritten to free the space.
 //!
 //! Pruning never runs during a rewrite, so a record is never pruned while it moves from one segment to another.
 
@@ -18,9 +18,9 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// Compaction runs in steps, each with a work budget in bytes. Pruning one key uses this many bytes of that budget.
+/// The cost of pruning one key, in bytes of a compaction step's work budget.
 const KEY_COST_BYTES: usize = 256;
-/// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Limiting only
+/// The cost of marking one record as dead (no longer needed on disk), in bytes of a step's work budget. Limiting only
 /// the keys per step would not be enough, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
 /// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
@@ -69,8 +69,8 @@ pub(crate) struct Compaction {
     is_thorough: bool,
     /// Why the latest step could not begin a rewrite, if the disk was too full for one.
     pub(crate) shortage: Option<Shortage>,
-    /// Leaves that pruning has removed from the key index's tree. Their memory is freed later, a little at a time,
-    /// because freeing gigabytes at once can stall the machine.
+    /// The leaf nodes that pruning has removed from the key index's tree. Their memory is freed later, a little at a
+    /// time, because freeing gigabytes at once can stall the machine.
     pub(crate) spent: Spent,
 }
 

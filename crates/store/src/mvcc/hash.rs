@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 /// Maximum number of key index lookups before the state's lock is released. Each record at or below the compact
 /// revision needs one lookup, which decides whether the record is hashed.
 const RECORDS_PER_TURN: usize = 1_024;
-/// The hash is computed in steps, each with a work budget in bytes. Visiting one key uses this many bytes of it.
+/// The cost of visiting one key in the index, in bytes of the work budget of one `HashRun::step`.
 const KEY_COST_BYTES: usize = 64;
 /// Fixed cost of hashing one record, in bytes of a step's work budget. The bytes read from disk for the record are
 /// charged in addition.

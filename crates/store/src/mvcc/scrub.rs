@@ -1,7 +1,7 @@
 //! Scrubbing reads all stored records in the background, to find a damaged one before a request needs it.
 //!
 //! The caller sets the pace by choosing how much each step reads. A scrub holds only the file that it is reading, so
-//! that a compaction can free the space of all others. It ends if a snapshot replaces the store.
+//! that a compaction can free the space of all other files. The scrub ends if a snapshot replaces the store.
 
 use crate::error::{DiskError, Error};
 use crate::mvcc::state::Core;
@@ -15,7 +15,7 @@ pub struct Scrub {
     core: Arc<Core>,
     /// The check of the segment that is being read.
     current: Option<RecordCheck>,
-    /// The ids of the segments that follow it.
+    /// The ids of the segments that the scan has not reached yet.
     unread: VecDeque<u32>,
     installs: u64,
     /// The ids of the segment files whose metadata `check_files` has not checked yet.
@@ -53,8 +53,8 @@ impl Scrub {
         }
     }
 
-    /// Reads and verifies about `bytes_max` more bytes. An error means that a record is damaged or unreadable. It ends
-    /// the scan and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
+    /// Reads and verifies about `bytes_max` more bytes. Fails if a record is damaged or unreadable. That error ends the
+    /// scan, and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         self.check_files(1);
 

@@ -130,8 +130,8 @@ pub(crate) struct Core {
     pub(crate) quarantined: AtomicBool,
     /// The HashKV results that recent compactions computed, so that members can be compared at those revisions.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
-    /// A compaction removes old versions from the key index in steps. This is the revision of the latest compaction
-    /// that has finished doing so.
+    /// The revision of the latest compaction that has finished removing old versions from the key index. When the store
+    /// is opened or a snapshot is installed, it is set to the compact revision, even if that work is unfinished.
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,

@@ -22,7 +22,7 @@ pub(crate) enum Step<'a> {
     /// and `operations` is their number. A nested transaction counts as one operation, although it may take several
     /// steps in the list.
     Txn {
-        /// Whether all its comparisons held.
+        /// Whether all comparisons of the transaction held.
         succeeded: bool,
         operations: usize,
     },
