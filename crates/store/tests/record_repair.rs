@@ -491,16 +491,7 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
     let (mut members, reply) = one_broken();
     let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 };
     let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
-    let spec = WatchSpec {
-        watch_id: 0,
-        range: KeyRange { start: key_of(1), end: RangeEnd::Single },
-        start_revision: 0,
-        no_put: false,
-        no_delete: false,
-        prev_kv: true,
-        progress_notify: false,
-    };
-    stream.create(spec).unwrap();
+    stream.create(with_previous_values(0)).unwrap();
     members.apply(vec![put(1, 3)]);
     members.apply(vec![put(1, 4)]);
     assert_eq!(stream.next(1 << 20), []);
@@ -513,8 +504,8 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
     assert_eq!(told.collect::<Vec<_>>(), [(5, 2)]);
 }
 
-#[test]
-fn a_watcher_is_told_its_end_although_its_last_events_cannot_be_read() {
+/// Returns a member without peers that has put four values at one key, of which those in `broken` cannot be read.
+fn alone_with(broken: &[&[u8; 3]]) -> Members {
     let disk = Arc::new(MemoryDisk::new());
     let config = StoreConfig { revlog: RevLogConfig { segment_bytes: SEGMENT_BYTES, buffer_bytes: 200 } };
     let alone = Bootstrap { members: vec![Member { id: 1, ..Member::default() }], ..Bootstrap::default() };
@@ -523,26 +514,47 @@ fn a_watcher_is_told_its_end_although_its_last_events_cannot_be_read() {
     (1..=4).for_each(|value| members.apply(vec![put(1, value)]));
     members.stores[0].checkpoint().unwrap();
 
-    // The previous value of the watcher's first event is broken, and so is its last event.
     let path = members.segments().remove(0);
     let mut contents = members.disk.contents(&path).unwrap();
-    for value in [b"<1>", b"<4>"] {
-        let place = contents.windows(3).position(|window| window == value).unwrap();
+    for value in broken {
+        let place = contents.windows(3).position(|window| window == *value).unwrap();
         contents[place + 1] = b'7';
     }
     members.disk.overwrite(&path, &contents);
+    members
+}
 
-    let limits = StreamLimits { watchers_max: 2, queue_bytes_max: 1 << 20 };
-    let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
-    let spec = WatchSpec {
+fn with_previous_values(start_revision: i64) -> WatchSpec {
+    WatchSpec {
         watch_id: 0,
         range: KeyRange { start: key_of(1), end: RangeEnd::Single },
-        start_revision: 3,
+        start_revision,
         no_put: false,
         no_delete: false,
         prev_kv: true,
         progress_notify: false,
-    };
-    stream.create(spec).unwrap();
+    }
+}
+
+#[test]
+fn a_watcher_is_told_its_end_although_its_last_events_cannot_be_read() {
+    // The previous value of the watcher's first event is broken, and so is its last event.
+    let members = alone_with(&[b"<1>", b"<4>"]);
+    let limits = StreamLimits { watchers_max: 2, queue_bytes_max: 1 << 20 };
+    let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
+    stream.create(with_previous_values(3)).unwrap();
     assert_eq!(stream.next(1 << 20), [Delivery::Broken { watch_id: 0 }]);
+}
+
+#[test]
+fn progress_is_reported_to_the_watchers_beside_one_that_ends_at_a_broken_record() {
+    let mut members = alone_with(&[b"<4>"]);
+    let limits = StreamLimits { watchers_max: 2, queue_bytes_max: 1 << 20 };
+    let stream = members.stores[0].reader().watch_hub().open_stream(limits, Arc::new(|| {}));
+    stream.create(with_previous_values(0)).unwrap();
+    stream.create(WatchSpec { watch_id: 1, no_put: true, ..with_previous_values(0) }).unwrap();
+
+    members.apply(vec![put(1, 5)]);
+    assert_eq!(stream.request_progress(), None);
+    assert_eq!(stream.next(1 << 20), [Delivery::Broken { watch_id: 0 }, Delivery::Progress { revision: 6 }]);
 }

@@ -177,8 +177,8 @@ impl WatchStream {
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
             // A watcher's events could not be read, so it is not true that all watchers have reached this revision.
-            // Repeat the progress request instead of replying.
-            Some(_) => drop(self.request_progress()),
+            // Repeat the progress request. It is answered at once if that watcher has ended.
+            Some(_) => deliveries.extend(self.request_progress()),
             None => {}
         }
         deliveries
