@@ -4,8 +4,10 @@
 //! must wait for a durable write, for an applied index, or for a peer's reply. It has no thread, socket, file or clock
 //! of its own.
 //!
-//! Effects are returned in the order in which they must be carried out. No entry after a snapshot is written to the log
-//! before the store has installed that snapshot. A command is reported as refused only if no member has proposed it.
+//! The node guarantees three things:
+//! - Effects are returned in the order in which they must be carried out.
+//! - The entries that follow a snapshot are written to the log only after the store has installed that snapshot.
+//! - A command is reported as refused only if no member has proposed it.
 
 mod commands;
 mod failover;
@@ -65,7 +67,7 @@ pub struct Node {
     applied: u64,
     /// Log writes that are not durable yet, oldest first.
     writes: VecDeque<Write>,
-    /// Memory that the entries in `writes` take, bytes.
+    /// Bytes of memory that the entries in `writes` take.
     writes_bytes: usize,
     /// The sequence number of the newest log write.
     write_number: u64,
@@ -93,8 +95,8 @@ pub struct Node {
     alone_since: Option<u64>,
     /// The newest term that is durable on this member's disk.
     durable_term: u64,
-    /// Sequence number of this process's latest read-index request. Raft matches replies to a request by a byte string,
-    /// its context, and this number makes that string unique.
+    /// Counts this process's read-index requests. Each request has a *context*, a byte string by which Raft matches the
+    /// replies to it. The context includes this count, so that no two requests have the same one.
     context_counter: u64,
     /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
     reads_held: BTreeMap<u64, RaftMessage>,
@@ -329,7 +331,7 @@ impl Node {
         self.observe_role();
     }
 
-    /// Returns the election timeout, ms.
+    /// Returns the election timeout in ms.
     fn election_ms(&self) -> u64 {
         self.config.tick_ms.saturating_mul(self.config.election_ticks as u64)
     }
@@ -352,7 +354,8 @@ impl Node {
         self.role.leads && self.consensus.applied_in_term() && !self.is_store_broken()
     }
 
-    /// Returns the reason to report for a read or a lease request that timed out.
+    /// Returns the reason to report for a read or a lease request that timed out. `LeaderChanged` also covers a leader
+    /// that did not answer.
     fn timeout_reason(&self) -> Refusal {
         if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
     }
@@ -390,9 +393,10 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // While the published status has `is_newest` set, client threads assume that this is the only member, and
-            // serve linearizable reads without a read-index round. That shortcut must end before the node sends any
-            // message to a newly added member. So if the flag was set, publish the new status before all other effects.
+            // `is_newest` means that this is the only member and that its store is up to date. While the published
+            // status says so, client threads serve linearizable reads without a read-index round. They must stop before
+            // the node sends any message to a newly added member. So if the flag was set, publish the new status before
+            // all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -401,8 +405,8 @@ impl Node {
         std::mem::take(&mut self.effects)
     }
 
-    /// Returns whether some work waits for the store to apply more entries. If not, the code that drives the node need
-    /// not wake it for an [`Input::Applied`], and may deliver that input together with the next other input.
+    /// Returns whether some work waits for the store to apply more entries. If none does, an [`Input::Applied`] is not
+    /// urgent: the code that drives the node may hold it back until another input arrives.
     pub fn awaits_applied(&self) -> bool {
         self.reads.awaits_applied()
             || self.proposals.awaits_applied()
@@ -487,9 +491,9 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // This leader stepped down because it heard from no quorum for an election timeout. So lease renewals
-                // stopped working one election timeout ago. Move `led_ms`, the last time at which they worked, back to
-                // that moment. Once there is a leader again, all leases are extended by the time since `led_ms`.
+                // `led_ms` is the last time at which leases could be renewed. Once there is a leader again, all leases
+                // are extended by the time since `led_ms`. This leader stepped down because it heard from no quorum for
+                // an election timeout, so renewals have already failed for that long. Move `led_ms` back by that time.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {

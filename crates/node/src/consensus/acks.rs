@@ -3,9 +3,9 @@
 //! A leader announces a new commit index with an append that has no entries. The follower's reply acknowledges no new
 //! entry, so this module drops the reply. At light load such replies would be a quarter of all messages.
 //!
-//! A lost acknowledgement is still recovered. The leader resends its append after the next heartbeat. This time the
-//! follower already knows the commit index, and this module drops a reply only if the commit index has risen. So the
-//! reply is sent.
+//! This module drops a reply only if its commit index is higher than in the previous reply. So a lost acknowledgement
+//! is still recovered: the leader resends its append after the next heartbeat, the follower's commit index stays the
+//! same, and the reply is sent.
 
 use raft::eraftpb::{Message, MessageType};
 

@@ -15,7 +15,7 @@ use raft::eraftpb::{
     Snapshot, SnapshotMetadata,
 };
 
-/// Maximum total size of the entries in one append message, in bytes.
+/// Maximum total size of the entries in one append message, in bytes. An entry that is larger than this is sent alone.
 pub(crate) const APPEND_BYTES_MAX: usize = 1 << 20;
 
 /// The message types that members exchange. The wire format uses Raft's own numbers for them.

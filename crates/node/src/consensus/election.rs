@@ -130,8 +130,9 @@ impl Consensus {
         }
     }
 
-    /// Makes a follower forget its leader, so that it can grant a pre-vote at once. Raft ignores pre-vote requests
-    /// while it knows a recently active leader. If the leader is still alive, its next message makes it known again.
+    /// Makes a follower forget its leader, so that the follower can grant a pre-vote at once. Raft ignores pre-vote
+    /// requests while it knows a recently active leader. If the leader is still alive, the follower accepts it again at
+    /// the next message.
     pub(crate) fn forget_leader(&mut self) {
         if !self.is_leader() {
             self.raw.raft.leader_id = raft::INVALID_ID;
@@ -155,9 +156,10 @@ impl Consensus {
         }
     }
 
-    /// Postpones this member's own campaign, so that `rival`, which it has just granted a pre-vote, has time to win. If
-    /// this member is asking for pre-votes too, it gives way only to a rival with a lower id or a more up-to-date log.
-    /// `rival_log` is the term and the index of the rival's last entry.
+    /// Postpones this member's own campaign, so that `rival` has time to win. This member has just granted `rival` a
+    /// pre-vote. `rival_log` is the term and the index of the rival's last entry.
+    ///
+    /// If this member is asking for pre-votes too, it yields only to a rival with a lower id or a more up-to-date log.
     fn yield_to(&mut self, rival: u64, rival_log: (u64, u64)) {
         let raft = &mut self.raw.raft;
         let is_rival_first = rival < self.id || rival_log > (raft.raft_log.last_term(), raft.raft_log.last_index());

@@ -62,7 +62,8 @@ impl Consensus {
             && self.append_change(MembersEntry { transition, changes: steps, context })
     }
 
-    /// Appends the entry that ends a joint configuration. Returns `false` if nothing was appended.
+    /// Appends the entry that ends a joint configuration. Only a leader that is one of the new voters does so. Returns
+    /// `false` if nothing was appended.
     pub(crate) fn propose_leave(&mut self) -> bool {
         self.can_change_members() && self.joint == Joint::Stays && self.append_change(MembersEntry::default())
     }

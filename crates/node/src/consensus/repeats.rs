@@ -19,8 +19,8 @@ struct Sent {
     index: u64,
     /// Ticks until the append may be repeated.
     ticks_left: usize,
-    /// Length of the whole pause, in ticks, and the initial value of `ticks_left`. The pause doubles each time the
-    /// append is sent again.
+    /// Ticks that must pass between the latest send of this append and the next one. `ticks_left` counts down from this
+    /// value. The pause doubles each time the append is sent again, up to a limit.
     pause_ticks: usize,
 }
 

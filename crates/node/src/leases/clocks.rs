@@ -20,8 +20,8 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// Identifies the lease's grant, or its latest renewal that went through the Raft log. The store numbers these
-    /// events in one sequence for all leases; see [`quorate_store::meta::lease::Lease::renewals`].
+    /// The number that the store gave to the lease's grant, or to its latest renewal in the Raft log. It is not a count
+    /// of this lease's renewals: all leases share one counter. See [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the newest change of this deadline. `Order::by_sequence` lists the lease under this
     /// number. Only a leader uses the number, to find the deadlines that a follower lacks.
@@ -60,9 +60,9 @@ pub(crate) struct LeaseClocks {
 }
 
 impl LeaseClocks {
-    /// Loads the leases of a store that was opened or installed. A lease that is already known with the same `renewals`
-    /// keeps its deadline. A lease that was just imported from etcd gets at most the time that it had left there
-    /// (`remaining_s`).
+    /// Loads the leases of a store that was opened or installed. A known lease keeps its deadline, unless the store has
+    /// a different grant or renewal for it (`renewals` differs). A lease that was just imported from etcd gets at most
+    /// the time that it had left there (`remaining_s`).
     pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
         let known = std::mem::take(&mut self.by_id);
         for &LeaseRecord { id, ttl_s, renewals, remaining_s } in records {
@@ -171,8 +171,9 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Stores a deadline that the leader sent, even if that shortens the lease on this member. No renewal is lost that
-    /// way, because the leader's deadline includes every renewal that was acknowledged to a client.
+    /// Stores a deadline that the leader sent. If the local deadline is for the same grant or renewal, the leader's
+    /// replaces it, even if that shortens the lease. This is safe, because the leader's deadline includes every renewal
+    /// that was acknowledged to a client.
     pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);

@@ -1,8 +1,9 @@
 //! A follower's side of deadline replication: applies the leader's updates, and reports its deadlines to a new leader.
 //!
 //! A follower's set of deadlines is its *copy*. The follower applies updates only in sequence, so that a delayed update
-//! cannot undo a newer renewal. A restart loses the position in that sequence. So the copy gets a new random name at
-//! each start, and each update names the copy that it is for. The follower ignores updates for any other name.
+//! cannot undo a newer renewal. A restart loses the position in that sequence. So at each start the copy gets a new
+//! *name*, which is a random number. Each update carries the name of the copy that it is for, and the follower ignores
+//! updates with any other name.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};
@@ -11,7 +12,7 @@ use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, Le
 /// [`LeaseClocks`].
 #[derive(Debug)]
 pub(crate) struct LeaseCopy {
-    /// A random id of this follower's copy of the deadlines. When the leader sees a new id, it sends all deadlines.
+    /// The name of this copy, a random number. When the leader sees a new name, it sends all deadlines.
     name: u64,
     term: u64,
     /// The sequence number up to which all updates have been applied.
@@ -30,14 +31,14 @@ impl LeaseCopy {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// Like [`Self::new`], but for a member's first start after an import from etcd. After a normal start, a member
-    /// tells a new leader that it may have forgotten renewals, and the leader extends all leases to be safe. A member
-    /// that has never run has forgotten nothing, so its copy causes no such extension.
+    /// Creates the copy for a member's first start after an import from etcd. Such a member has never run, so it cannot
+    /// have forgotten a renewal. In contrast, a copy from [`Self::new`] tells a new leader that renewals may be
+    /// missing, and that leader extends all leases.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
 
-    /// Returns the id of this follower's copy of the deadlines. The follower reports it in each heartbeat reply.
+    /// Returns the name of this copy. The follower reports it in each heartbeat reply.
     pub(crate) fn name(&self) -> u64 {
         self.name
     }
@@ -47,8 +48,8 @@ impl LeaseCopy {
         self.term
     }
 
-    /// Makes the leader send all lease deadlines again, by changing `name`, the id of this follower's copy. The leader
-    /// sees the new id in the next heartbeat reply, and treats the copy as empty.
+    /// Makes the leader send all lease deadlines again, by giving this copy a new name. The leader sees that name in
+    /// the next heartbeat reply, and treats the copy as empty.
     pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);

@@ -64,9 +64,9 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client, in this
-    /// term or an earlier one. It starts at the newest sequence number when this leader begins to serve, and advances
-    /// with each reply to a client.
+    /// The sequence number of the newest reply that a quorum has confirmed. Until the first reply, it is the newest
+    /// number at the end of the recovery. A follower that has reached this number has every renewal that was
+    /// acknowledged to a client, in this term or an earlier one.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -137,9 +137,9 @@ impl LeaseLeader {
         self.phase = Phase::Serving;
     }
 
-    /// Records the id of a follower's copy of the deadlines, as reported in a heartbeat reply. The follower changes
-    /// this id when it needs all deadlines, for example after a restart. So if the id is new, the leader starts over
-    /// and sends that follower all deadlines.
+    /// Records the name of a follower's copy of the deadlines, a number that each heartbeat reply reports. If the name
+    /// is new, the leader sends that follower all deadlines. A follower changes the name when it needs all deadlines,
+    /// for example after a restart.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));

@@ -10,11 +10,12 @@ use quorate_proto::quoratepb::{LeaseUpdate, LeaseUpdateAck};
 /// The leader pauses its updates to a follower while that follower has this many unacknowledged deadline changes.
 const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 
-/// The sequence numbers that the leader has sent to one follower, and that the follower has acknowledged.
+/// The leader's progress in sending deadline changes to one follower: how far it has sent them, and how far the
+/// follower has acknowledged them. Both positions are sequence numbers.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// The id of the follower's copy of the deadlines. Updates and acknowledgements carry it, so that messages for an
-    /// earlier copy, such as the one before a restart, are ignored.
+    /// The name of the follower's copy of the deadlines: a random number that changes, for example, at a restart.
+    /// Updates and acknowledgements carry the name, so that messages for an earlier copy are ignored.
     pub(super) copy: u64,
     /// Number of times that the leader has rewound this stream to resend lost updates. Updates carry this number, and
     /// acknowledgements echo it. The leader ignores a reported loss with an older number, so that it rewinds only once

@@ -139,9 +139,9 @@ impl Node {
     /// Schedules this member's next campaign, late enough that every other voter can try first. Voters campaign one
     /// tick apart, in the order of their ids. The campaign is cancelled if a leader appears first.
     ///
-    /// A leader also calls this when another member's higher term makes it step down. That member may lack recent
-    /// entries, and so be unable to win an election. The former leader's campaign then saves the cluster from waiting a
-    /// whole election timeout.
+    /// The node also calls this when it steps down as the leader because another member has a higher term. That other
+    /// member may lack recent entries, and so be unable to win an election. The former leader's campaign then saves the
+    /// cluster from waiting a whole election timeout.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());
