@@ -39,18 +39,18 @@ use tokio::sync::{Notify, oneshot, watch};
 const CALL_MS: u64 = 5_000;
 /// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// A call that waits for a leader gives up this many ms before the call's timeout, so that the client gets the error
-/// "no leader" instead of a timeout.
+/// How long before its timeout a call stops waiting for a leader, in ms. The client then gets the error "no leader"
+/// instead of a timeout. The margin shrinks if the wait would otherwise be shorter than `LEADERLESS_MS_MIN`.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// Minimum time between a client thread's previous batch of lease requests and its next batch of background renewals.
+/// How long a client thread holds back background renewals after it has sent a batch of lease requests.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
-/// [`MemberHandle::write_barrier`] tests whether writes work by replicating a no-op command. After a success, it skips
-/// that test for this long.
+/// How long [`MemberHandle::write_barrier`] trusts a successful probe before it sends another. A probe is a no-op
+/// command that tests whether writes work.
 const WRITE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// First pause of a caller that polls for the end of a compaction. The pause doubles after each poll.
@@ -242,8 +242,8 @@ impl MemberHandle {
 
     /// Fails callers whose deadline has passed. Runs forever.
     ///
-    /// This task never sleeps longer than the call timeout. So it wakes in time even for a call that begins during the
-    /// sleep, and new calls do not have to wake it.
+    /// New calls do not have to wake this task. It sleeps for at most one call timeout, so a call that begins during
+    /// the sleep cannot reach its deadline before the sleep ends.
     pub async fn run_expiry(self) {
         loop {
             let now_ms = self.inner.parts.clock.now_ms();
@@ -321,9 +321,10 @@ impl MemberHandle {
         self.inner.parts.waiting.commands() as u64
     }
 
-    /// Replicates a command that the member itself issues, and returns the outcome when this member has applied it. The
-    /// store checks the command against the permissions of `caller`. Internal commands that need no user, such as
-    /// setting the cluster version, pass `None`.
+    /// Replicates a command that the member itself issues, and returns the outcome when this member has applied it.
+    ///
+    /// `caller` is the identity whose permissions the store checks: a user, or the cluster itself. Pass `None` for an
+    /// internal command that needs no permission, such as setting the cluster version.
     pub fn propose(
         &self,
         caller: Option<Caller>,
@@ -336,8 +337,10 @@ impl MemberHandle {
         )
     }
 
-    /// Like [`Self::propose`], but on behalf of a client connection. If `noted` is given, it receives the command's id
-    /// before this method returns. With that id, the caller can later get the command's timing from [`Self::stages`].
+    /// Like [`Self::propose`], but on behalf of a client connection.
+    ///
+    /// If `noted` is given, this method stores the command's id in it at once, before the future is polled. Pass that
+    /// id to [`Self::stages`] to get the command's timing.
     pub fn propose_noted<'a>(
         &'a self,
         connection: u32,

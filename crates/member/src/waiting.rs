@@ -143,8 +143,8 @@ struct LeaseWaiter {
 
 #[derive(Default)]
 struct Reads {
-    /// The group that new reads may still join, as a key into `groups`. A group accepts new reads until the node thread
-    /// takes its request for a read index.
+    /// The ticket of the group that new reads may still join. A group closes when the node thread starts to process the
+    /// group's read-index request.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
@@ -310,9 +310,11 @@ impl Waiting {
         ready.shrink_to(KEPT_CAPACITY_MAX);
     }
 
-    /// Registers a linearizable read. Returns a ticket (a request id) and a receiver that resolves when the read may
-    /// run. The caller must send the ticket to the node to request a read index. If the read can share an earlier
-    /// read's request, the ticket is `None` and the caller sends nothing.
+    /// Registers a linearizable read. Returns an optional ticket (a request id), and a receiver that resolves when the
+    /// read may run.
+    ///
+    /// If a ticket is returned, send it to the node to request a read index. `None` means that the read shares an
+    /// earlier read's request, so there is nothing to send.
     pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();

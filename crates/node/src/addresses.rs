@@ -10,7 +10,7 @@
 /// Maximum number of addresses that are kept from the list that a peer advertises when it connects.
 const ADVERTISED_MAX: usize = 8;
 
-/// The addresses of one member.
+/// The addresses of one peer: those in the cluster's table of members, and those that the peer advertised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses<A> {
     table: Vec<A>,
@@ -37,7 +37,7 @@ impl<A: Clone + PartialEq> Addresses<A> {
         }
     }
 
-    /// Records the addresses that the member advertised when it connected.
+    /// Records the addresses that the peer advertised when it connected.
     pub fn hear(&mut self, advertised: impl IntoIterator<Item = A>) {
         self.advertised =
             advertised.into_iter().take(ADVERTISED_MAX).filter(|address| !self.table.contains(address)).collect();

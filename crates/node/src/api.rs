@@ -30,8 +30,8 @@ pub struct NodeConfig {
     pub log_bytes_max: usize,
     /// Maximum number of commands that wait to be proposed or forwarded. Further commands are refused.
     pub waiting_max: usize,
-    /// Maximum number of waiting linearizable reads, and separately of waiting lease requests. Further ones are
-    /// refused.
+    /// Maximum number of waiting linearizable reads. Further reads are refused. Lease requests have a separate limit of
+    /// the same size.
     pub reads_max: usize,
     /// How many ms a command, read or lease request may wait in the node before it is refused. A request waits, for
     /// example, while there is no leader.
@@ -366,8 +366,8 @@ pub enum Payload {
         /// The voters and learners after this entry, or the reason why the change was refused. Each member checks the
         /// change when it is committed, and all get the same result.
         verdict: Result<ConfState, Error>,
-        /// The encoded `Command` that requested the change. It is empty for the second entry of a joint-consensus
-        /// change, which the leader proposes on its own to complete that change.
+        /// The encoded `Command` that requested the change. A joint-consensus change takes two entries, and this field
+        /// is empty in the second one: the leader proposes that entry without a request.
         change: Bytes,
     },
 }
@@ -385,8 +385,10 @@ pub struct NodeStatus {
     pub is_learner: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
-    /// Whether linearizable reads can skip Raft's read-index round. This member must be the only one in the cluster.
-    /// Its store must also have applied every acknowledged write, even if a since-removed member acknowledged it.
+    /// Whether this member's store is known to have the newest data, so that linearizable reads can skip Raft's
+    /// read-index round. Two conditions must hold:
+    /// - This member is the only one in the cluster.
+    /// - Its store has applied every acknowledged write, including writes that removed members acknowledged.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,

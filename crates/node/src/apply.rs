@@ -158,8 +158,8 @@ pub struct ApplyLoop<W> {
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// A description of the problem that stopped the loop: the store is damaged, or its data differs from that of most
-    /// members. [`Self::conclude`] takes the value, and either pauses the loop for a repair or quarantines the store.
+    /// The reason to doubt the store, which stops the loop: the store is damaged, or its data differs from that of most
+    /// members. [`Self::conclude`] clears this field, and either stalls the loop for a repair or quarantines the store.
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
@@ -212,11 +212,11 @@ impl<W> ApplyLoop<W> {
         std::mem::take(&mut self.news)
     }
 
-    /// Reports two facts to the node at start-up: whether the store is broken, and whether the store holds a CORRUPT
-    /// alarm for this member. The driver must call this before it applies any entry.
+    /// Checks the store at start-up. Tells the node whether the store holds a CORRUPT alarm for this member, and
+    /// reports a broken store. The driver must call this before it applies any entry.
     ///
-    /// An alarm on a healthy store is outdated, and the node clears it. Such an alarm remains if the member restarts
-    /// just after its damaged store was replaced.
+    /// The node needs the alarm's state to clear an outdated alarm. A healthy store can hold one if the member
+    /// restarted just after its damaged store was replaced.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -287,9 +287,10 @@ impl<W> ApplyLoop<W> {
         if self.is_at_rest() { self.entries.front().cloned() } else { None }
     }
 
-    /// Applies the entry that [`Self::next_entry`] returned. Returns `None` if the entry hit damage that another member
-    /// may be able to repair. `is_awaited` takes a command's id, and returns whether a caller on this member waits for
-    /// that command's result.
+    /// Applies the entry that [`Self::next_entry`] returned. Returns `None` if the store is damaged and the cluster has
+    /// other members that may repair it. Without other members, damage is an error.
+    ///
+    /// `is_awaited` takes a command's id, and returns whether a caller on this member waits for that command's result.
     pub fn apply(
         &mut self,
         entry: CommittedEntry,
@@ -403,8 +404,10 @@ impl<W> ApplyLoop<W> {
         if repaired.left == 0 { self.records_repaired() } else { None }
     }
 
-    /// Handles the end of a repair, when every record that is still needed is readable. Tells compaction to rewrite the
-    /// damaged files in the background, and resumes the entry that waited for the repair, if there is one.
+    /// Finishes a repair. All records that the store still needs are readable at this point.
+    ///
+    /// `Store::renew` makes compaction rewrite the damaged files in the background. If an entry waited for the repair,
+    /// the returned step resumes that entry.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
         self.store.renew();

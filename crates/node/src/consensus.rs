@@ -6,7 +6,8 @@
 //!
 //! The adapter keeps three invariants:
 //!
-//! - Raft's global random generator decides nothing. Election jitter comes from a seed, so a run can be repeated.
+//! - Election jitter comes from a seed, so a run can be repeated. The adapter overrides the election timeouts that the
+//!   `raft` crate draws from its own unseeded generator.
 //! - A message that makes a promise (a vote or an acknowledgement) is sent only after the write that backs it is
 //!   durable.
 //! - A member that has accepted a snapshot does not campaign until the snapshot is durably installed.
@@ -110,8 +111,9 @@ pub(crate) fn classify(message: &RaftMessage) -> MessageClass {
     }
 }
 
-/// Builds a log entry for the membership change `step`, in the form in which a leader would write it. If `step` is
-/// `None`, the entry is the empty change that makes Raft leave a joint configuration.
+/// Builds a log entry for the membership change `step`, in the form in which a leader would write it. `context` is the
+/// encoded command that requested the change. If `step` is `None`, the entry is the empty change that makes Raft leave
+/// a joint configuration.
 pub(crate) fn change_entry(index: u64, term: u64, step: Option<MembersStep>, context: Bytes) -> LogEntry {
     let changes = step.into_iter().collect();
     let data = convert::MembersEntry { transition: 0, changes, context }.encode_to_vec().into();
@@ -251,9 +253,9 @@ impl Consensus {
             && message.term == raft.term
             && message.index > raft.raft_log.last_index()
         {
-            // Report a fault only if we are the leader. A follower can get such an acknowledgement without any fault:
-            // it was the leader, sent entries, and crashed before it synced them. After its restart, the
-            // acknowledgement for the lost entries arrives.
+            // Report a fault only if we are the leader. On a follower, such an acknowledgement can be harmless. For
+            // example, this member led, sent entries, and crashed before it synced them. It restarts as a follower
+            // without those entries, and then receives a late acknowledgement for them.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -336,8 +338,8 @@ impl Consensus {
         self.raw.on_persist_ready(number);
     }
 
-    /// Records that the store has applied all entries up to `index`. Raft's applied index advances only as far as the
-    /// log is committed and durable.
+    /// Tells Raft that the store has applied all entries up to `index`. The index is capped at the last entry that is
+    /// both committed and durable on this member.
     pub(crate) fn applied(&mut self, index: u64) {
         let log = &self.raw.raft.raft_log;
         let index = index.min(log.committed).min(log.persisted);
@@ -347,8 +349,8 @@ impl Consensus {
         }
     }
 
-    /// Lets this member campaign although its store is broken and applies no entries. If no other member has the newest
-    /// entries, this member may be the only one that can win an election.
+    /// Lets this member campaign although its store is broken and applies no entries. The cluster may need that: if
+    /// only this member has the newest entries, the others may be unable to win an election.
     ///
     /// Raft refuses to campaign until all committed membership changes are applied. So this function tells Raft that
     /// the committed entries are applied, although they are not.
@@ -389,8 +391,8 @@ impl Consensus {
         let mut ready = self.raw.ready();
         let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
 
-        // Collect the messages to send. `step` appended a counter to the context (the id) of each forwarded read-index
-        // request. Strip it from the reply, so that the follower recognizes its own request.
+        // Collect the messages to send. A read-index reply repeats the id of the follower's request, plus the counter
+        // that `step` appended. Strip the counter, so that the follower recognizes the id.
         for mut message in ready.take_messages() {
             if message.msg_type == MessageType::MsgReadIndexResp {
                 let context = &mut message.entries[0].data;

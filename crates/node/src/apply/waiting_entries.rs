@@ -1,6 +1,7 @@
 //! Holds the committed entries that arrive while the store is in quarantine, until a replacement store can apply them.
 //!
-//! No entry after the last applied one is lost or reordered. The total size of the entries is bounded.
+//! The replacement store gets every entry that it has not applied yet, in log order. The total size of the held entries
+//! is bounded.
 
 use crate::api::{CommittedEntry, Payload};
 use std::collections::VecDeque;
