@@ -20,8 +20,9 @@ pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number that identifies an end mark. An end mark is an empty frame that is appended to a segment after the
-/// next segment was created. If recovery finds one in the last segment, a newer segment file must be missing.
+/// The frame number of an end mark: an empty frame that says "this segment has a successor". The writer appends the end
+/// mark after it has created the next segment. So if recovery finds an end mark in the last segment, a newer segment
+/// file is missing.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;

@@ -42,7 +42,7 @@ impl Held {
         self.from.is_some_and(|from| segment.index_max >= from) && segment.file_bytes <= self.bytes_max
     }
 
-    /// Keeps a segment for the backup by renaming it to a `.held` file, which removes it from the log.
+    /// Takes a segment out of the log and keeps it for the backup, by renaming its file to a `.held` file.
     ///
     /// The caller must sync the folder before it removes another segment. Otherwise a crash could undo this rename but
     /// keep the later removal, which would leave a gap in the log.
@@ -52,8 +52,9 @@ impl Held {
         self.release(disk, folder)
     }
 
-    /// Sets the index of the first entry that the backup needs, and the maximum total size of the held segments. Then
-    /// deletes the oldest held segments as long as they end before that entry or the total is too large.
+    /// Sets `from`, the index of the first entry that the backup needs, and `bytes_max`, the size limit for all held
+    /// segments together. Then deletes held segments, oldest first, until the oldest one has an entry at or after
+    /// `from` and the total size is within the limit.
     pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
         self.from = Some(from);
         self.bytes_max = bytes_max;

@@ -185,8 +185,9 @@ impl LogReader {
         Ok(true)
     }
 
-    /// Skips a gap in the log, so that reading continues after the entry `index`. Also drops the buffered entries. They
-    /// may be outdated, because the missing part of the log may have overwritten them.
+    /// Skips a gap in the log, so that reading continues after the entry `index`. Never moves `next` backwards.
+    ///
+    /// Also drops the buffered entries, because the missing part of the log may have overwritten them.
     fn continue_after(&mut self, index: u64) {
         if index >= self.next || !self.entries.is_empty() {
             self.entries.clear();
@@ -213,9 +214,10 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // The previous segment ended with the entry `index`, but this reader's last entry is a different
-                    // one. If the writer deleted unread segments, `continue_after` skips the gap. If a `seek` asked for
-                    // an entry in the middle of this segment, there is no gap and `continue_after` does nothing.
+                    // This record names the last entry of the previous segment, and this reader's last entry differs.
+                    // There are two possible causes:
+                    // - The writer deleted segments that this reader had not read. `continue_after` skips the gap.
+                    // - `seek` set `next` to an entry in the middle of this segment. `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }
@@ -223,8 +225,8 @@ impl LogReader {
         }
     }
 
-    /// Moves to the newest segment that starts at or before the entry `from`, or to the oldest segment if there is
-    /// none.
+    /// Moves to the newest segment that starts at or before the entry `from`. If all segments start after that entry,
+    /// moves to the oldest segment.
     fn seek(&mut self, from: u64) -> Result<(), DiskError> {
         self.entries.clear();
         self.place = None;

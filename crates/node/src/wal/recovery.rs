@@ -32,9 +32,8 @@ pub(super) struct LogFiles {
     /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
     /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
-    /// Whether any record has been replayed. It decides how to treat the `Position` record that starts each segment. In
-    /// the first segment, that record sets the start of the log. In later segments, it is checked against the last
-    /// entry replayed so far.
+    /// Whether any record has been replayed. Each segment starts with a `Position` record. While this flag is false,
+    /// that record sets the start of the log. Afterwards, a `Position` record must match the last replayed entry.
     has_records: bool,
 }
 
@@ -99,8 +98,8 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// The sequence number of the first segment in `recovered`. It is `None` if `recovered` ends at the damage, or if
-    /// nothing was usable.
+    /// The sequence number of the first segment in `recovered`, if `recovered` reaches the end of the log. It is `None`
+    /// if `recovered` holds only the part before the damage, or if nothing was usable.
     pub(super) first_sequence: Option<u64>,
 }
 
@@ -379,11 +378,12 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // This entry's index lies before the first replayed segment. A new leader overwrote the log from that
-            // index on, so all entries replayed so far are obsolete. Discard them, and start the log after this entry.
+            // A new leader's entry replaces an entry from an older segment that was not replayed. All entries replayed
+            // so far come after the replaced entry, so they are obsolete. Discard them, and start the log after the new
+            // entry.
             //
-            // The entry itself is not needed, because the store has applied this index. The index first appeared in an
-            // older segment, and the node removes a segment only when the store has applied all its indexes.
+            // The new entry need not be kept, because the store has already applied the committed entry at this index.
+            // The node removes a segment only when the store has applied every index that occurs in that segment.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

@@ -81,7 +81,8 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
         return Ok(reply);
     }
 
-    // Box the reply, because a value that lives across an `await` makes this function's future larger.
+    // Box the reply to keep this function's future small. The future stores every value that lives across an `await`,
+    // and a box needs only a pointer there.
     let reply = Box::new(reply);
     turns::next(call.connection().number()).await;
     turns::made(bytes);
@@ -152,8 +153,8 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// Tries to serve a transaction that contains writes as a linearizable read, which saves an entry in the Raft log. This
-/// is possible if its comparisons choose only branches without writes.
+/// Tries to serve a transaction that contains writes as a linearizable read, so that it needs no Raft log entry. This
+/// is possible if the transaction's comparisons choose only branches without writes.
 ///
 /// Returns `None` if the transaction must be proposed. Also returns `None` if reading the store fails, so that the
 /// client gets the result of a proposal instead of that error.

@@ -32,8 +32,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Maximum number of random ids that one grant tries. An id collides with an existing lease with a probability of
-/// (number of leases) / 2^63.
+/// Maximum number of random ids that one grant tries. A few tries are enough, because the chance that a random id is
+/// already in use is only (number of leases) / 2^63.
 const DRAWS_MAX: usize = 4;
 
 /// Maximum number of renewals that one stream has in flight.

@@ -48,15 +48,15 @@ const WATCHERS_MAX: usize = 200_000;
 /// Estimated bytes of memory that one watcher uses here and in the store's watch hub, not counting its key range.
 const WATCHER_BYTES: usize = 640;
 
-/// Target size of a chunk, in bytes. A chunk is a batch of responses that is passed to the connection at once. It may
-/// exceed this size, for example if one revision has many events.
+/// Target size of a chunk, in bytes. A chunk is a batch of responses that is passed to the connection at once. A chunk
+/// may exceed this size, for example if one revision has many events.
 ///
 /// The size is small for two reasons. The server holds a chunk in memory for each slow client. And while a thread
 /// encodes a chunk, it serves no other client.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Maximum number of the client's requests that one poll of the stream handles. Handling this many takes well under a
-/// millisecond.
+/// Maximum number of the client's requests that the stream handles while it builds one chunk. Handling this many takes
+/// well under a millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
 /// Handling one request takes about as long as encoding this many bytes of a reply. The stream reports this cost to the
@@ -94,10 +94,10 @@ struct WatchCall<B> {
     held: MemoryPermit,
     /// Ids of the watchers that accept large responses in fragments.
     fragmented: BTreeSet<i64>,
-    /// Timer for progress notifications. It starts with the first watcher that asks for them.
+    /// Timer for periodic progress notifications. It is `None` until a watcher is created with `progress_notify`.
     progress: Option<Interval>,
-    /// Decides when to send progress notifications without being asked. Only clients that often request progress, such
-    /// as the Kubernetes API server, get them.
+    /// Decides when to send extra progress notifications between the client's progress requests. Only a client that
+    /// sends such requests often, as the Kubernetes API server does, gets the extra notifications.
     eager: EagerProgress,
     /// The watchers that were created while authentication was on, by watch id.
     authorized: BTreeMap<i64, WatcherAuth>,
@@ -129,7 +129,8 @@ struct DeferredRequest {
     bytes: Bytes,
 }
 
-/// The stage of a request to create a watcher. It records which waits are over, so that they are not repeated.
+/// The stage that a request to create a watcher has reached. The stage records which waits are over, so that they are
+/// not repeated. This type is unrelated to progress notifications.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Progress {
     New,
@@ -287,8 +288,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         // Count the events that did not fit into the chunk against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // Count only the largest batch in `large`, because several batches may point to the same events in memory.
-            // Add twice the message size limit for the buffer `read_ahead`, which can grow to about that size.
+            // The batches in `large` may share their events, so a sum could count the same memory many times. Use the
+            // size of the largest batch as an estimate. Add twice the message size limit for `read_ahead`, which can
+            // grow to about that size.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);

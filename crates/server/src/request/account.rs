@@ -20,11 +20,11 @@ use std::time::{Duration, Instant};
 /// A call that takes at least this long counts as slow, and is added to the list of notable calls that operators can
 /// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
 const SLOW: Duration = Duration::from_millis(100);
-/// A call counts as large if its request or reply has at least this many bytes. Like a slow call, it is added to the
-/// list of notable calls that operators can query.
+/// A call counts as large if its request or reply has at least this many bytes. A large call is added to the list of
+/// notable calls that operators can query. Calls without a duration (see `Ended::took`) never count as large.
 const LARGE_BYTES: u64 = 1_000_000;
-/// Keys are truncated to this many bytes for the statistics. This does not affect the rankings of the busiest keys,
-/// which use an even shorter prefix.
+/// Maximum number of bytes that are copied from a request's key for the statistics. The statistics keep only the first
+/// `NAME_BYTES_MAX` bytes of a key (see `activity::ranking`), so this limit must not be lower than that one.
 const KEY_BYTES_MAX: usize = 256;
 /// The cost of visiting one key of typical length, in the store's units of work (see its `apply::cost`). A read's work
 /// divided by this constant is an estimate of how many keys the read visited.
@@ -36,7 +36,7 @@ pub(super) struct Notes {
     user: OnceLock<Arc<str>>,
     /// The first key in the request. The statistics attribute the whole call to this key.
     key: OnceLock<Bytes>,
-    /// The number of keys that the call has read, written or deleted.
+    /// The estimated number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
     /// The cost of a transaction that ran as a read, in the store's units of work (see its `apply::cost`). Unlike
     /// `keys_touched`, this also covers the keys that the transaction's comparisons visit.
@@ -116,7 +116,7 @@ impl Request {
         self.notes.txn_work.fetch_add(work, Relaxed);
     }
 
-    /// Returns about how many keys the call has visited or deleted.
+    /// Estimates how many keys the call has read, written or deleted.
     fn keys_touched(&self) -> u64 {
         // Estimate from a transaction's work how many keys it visited. Ignore an estimate below 100 keys, because the
         // work of a small transaction is mostly the fixed cost of its operations.
@@ -257,8 +257,9 @@ impl Request {
         }
     }
 
-    /// Returns the audit log, or `None` if the call need not be reported to it. That is the case if auditing is off, or
-    /// if the call is a read that was not refused and no audit rule records such reads.
+    /// Returns the audit log if the call must be reported to it. Returns `None` if auditing is off.
+    ///
+    /// A read is reported only if it was refused, or if some audit rule may record reads. All other calls are reported.
     pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
         let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
         self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
