@@ -77,11 +77,11 @@ impl Authorized {
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
-    /// Like [`Self::admit`], but takes `self` by value, so that the caller's future stays small: it need not store
-    /// `self` during a delay.
+    /// Like [`Self::admit`], but moves `self` into the boxed future if the call is delayed. The caller's own future
+    /// then needs no space for `self`, and stays small.
     ///
-    /// Returns `Ok(self)` if the call may proceed at once. Otherwise returns `Err` with a future to await. That future
-    /// yields `self` after the delay, or the error that refuses the call.
+    /// Returns `Ok(self)` if the call may proceed at once. `Err` is not yet a refusal: it holds a future to await. That
+    /// future yields `self` after the delay, or the error that refuses the call.
     pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
@@ -129,9 +129,9 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // Collect in `ahead` the rate limits that the call must wait for. A successful `try_pass` counts the call
-        // against a limit's rate, which should happen only when the call is ready to run. So once one limit delays the
-        // call, add the remaining limits without trying them. `wait_for` tries them later.
+        // Collect in `ahead` the rate limits that the call must wait for. Once one limit delays the call, add the
+        // remaining limits without calling `try_pass`. A successful `try_pass` would count the call against their rates
+        // now, although the call runs only later. `wait_for` tries them after the delay.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -183,7 +183,7 @@ impl Authorized {
 }
 
 impl Gate {
-    /// Returns whether a name is that of a user with the role root, or of the v2 API's user root.
+    /// Returns whether `user` is a v3 user with the role root, or the v2 user named root.
     pub(crate) fn is_root(&self, user: &str) -> bool {
         user == "v2/root" || self.handle.reader().auth().user(user).is_some_and(|user| user.is_root())
     }
@@ -195,8 +195,8 @@ impl Gate {
         (!user.is_some_and(|user| self.is_root(user))).then(|| block.clone())
     }
 
-    /// Returns the operator's limits that are in force. Each has its `hits`: the number of calls that exceeded it or
-    /// were refused by it at this member.
+    /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
+    /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
     pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
         let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
         let mut statuses = self.handle.reader().limits();
@@ -215,8 +215,8 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Free the throttles of removed limits, which is a side effect of `current`. Requests call `current` only
-            // while at least one limit exists, so they never free the throttle of the last limit.
+            // Call `current` for its side effect: it frees the throttles of removed limits. Requests skip `current`
+            // when no limit exists. So without this call, the throttle of the last removed limit would stay in memory.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;

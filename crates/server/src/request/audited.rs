@@ -21,8 +21,8 @@ impl Request {
     /// Writes a finished call to the audit log. `message` is the request message. It is `None` if the call ended before
     /// the message arrived, or if the client sends a stream of messages.
     ///
-    /// A call without a message, and any `Watch`, `LeaseKeepAlive` or `Observe` call, is written here only if it was
-    /// refused.
+    /// Two kinds of call are written here only if they were refused: calls without a `message`, and the endless streams
+    /// `Watch`, `LeaseKeepAlive` and `Observe`.
     pub(super) fn audit_call(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         let is_endless = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
         let has_line = (message.is_some() && !is_endless) || matches!(outcome, Outcome::Refused(_));

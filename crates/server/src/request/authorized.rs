@@ -89,8 +89,8 @@ impl Authorized {
         &self.request.gate.authenticator
     }
 
-    /// Returns the operator's limits that are in force. Each comes with the number of calls that exceeded it or were
-    /// refused by it at this member.
+    /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
+    /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
     pub(crate) fn limit_statuses(&self) -> Vec<LimitStatus> {
         self.gate().limit_statuses()
     }

@@ -19,8 +19,8 @@ type Tag = (u64, u64);
 struct State {
     /// The part of the capacity that no permit holds.
     free: u64,
-    /// The virtual time of weighted fair queueing: the average amount that the queue has granted per active connection.
-    /// When a request finishes, `now` grows by the request's amount divided by `connections.len()`.
+    /// The virtual time of weighted fair queueing. It is measured in amounts of capacity, not in seconds. When a served
+    /// request finishes, `now` grows by the request's amount divided by the number of active connections.
     now: u64,
     /// Serial number of the latest request.
     serial: u64,

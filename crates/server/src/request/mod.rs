@@ -64,9 +64,9 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Capacity of `Gate::costly_writes`: the maximum total work (estimated CPU time to apply) of the writes in flight
-/// whose cost depends on the stored data. It is larger than `WORK_MAX`, the limit for a single write, so that light
-/// writes can proceed while a write of maximum work is in flight.
+/// Capacity of `Gate::costly_writes`, the queue for writes whose cost depends on the stored data. It limits the total
+/// work (estimated CPU time to apply) of such writes in flight. The capacity exceeds `WORK_MAX`, the limit for a single
+/// write, so that light writes can proceed while a write of maximum work is in flight.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -223,8 +223,8 @@ impl Request {
     pub(crate) fn new(gate: &Arc<Gate>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
         let credentials = match origin.protocol {
             ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
-            // The client's certificate does not identify a user here. This matches etcd, whose JSON gateway forwards
-            // requests to gRPC with its own certificate instead of the client's.
+            // For these protocols, the client's certificate does not identify a user. For JSON and WebSocket this
+            // matches etcd: its gateway forwards requests to gRPC with the gateway's certificate, not the client's.
             ClientProtocol::Json | ClientProtocol::WebSocket | ClientProtocol::Peer => {
                 Credentials::read(metadata, None)
             }

@@ -12,8 +12,9 @@ use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
-/// Number of copies of a request's strings that its handler is assumed to make, for the estimate of its memory. For
-/// example, a lock's name is copied into keys, ranges and transactions. The KV service is assumed to make no copies.
+/// Number of times that a handler is assumed to copy a request's bytes. For example, the lock service copies a lock's
+/// name into keys, ranges and transactions. `decoded_bytes` adds these copies to its estimate of the request's memory,
+/// except for requests to the KV service.
 const COPIES: usize = 8;
 /// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such
 /// messages together use little memory.
@@ -83,9 +84,8 @@ impl Origin {
         Ok((bytes > SMALL_BYTES).then_some(bytes))
     }
 
-    /// Reserves `bytes` of memory for decoding a message, as estimated by [`Self::decoded_bytes`]. It does not wait for
-    /// memory: if too little is free, it fails with `NO_ROOM`. It waits only if the message is large, to share this
-    /// thread fairly with other connections.
+    /// Reserves `bytes` of memory for decoding a message, as estimated by [`Self::decoded_bytes`]. Fails with `NO_ROOM`
+    /// if too little memory is free. A large message first waits for its connection's turn on this thread.
     pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
         // Decoding a large message keeps this thread busy. So first wait in `turns::next`, which lets the connections
         // of this thread take turns at expensive work. Reserve the memory after that wait, because it is not needed

@@ -83,8 +83,8 @@ impl Record {
         self.message = Some(message.clone());
     }
 
-    /// Records the outcome and returns it. A stream is wrapped, so that its messages are counted as they are sent and
-    /// it fails at the deadline.
+    /// Records the outcome and returns it. A streamed reply is returned in a wrapper, which counts each message as it
+    /// is sent, and ends the stream with an error at `deadline`.
     pub(crate) fn finish(mut self, outcome: Result<Reply, Status>, deadline: Option<Instant>) -> Result<Reply, Status> {
         match outcome {
             Ok(Reply::Message(bytes)) => {

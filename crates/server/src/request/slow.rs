@@ -158,8 +158,10 @@ struct Description {
     content: String,
 }
 
-/// Decodes a request and describes it for the log. The request may be invalid, because refused requests are logged too.
-/// So decoding fails if transactions are nested more than `txn_levels_max` levels deep.
+/// Decodes a request and describes it for the log. If decoding fails, the description has no content.
+///
+/// Refused requests are logged too, so the request may be invalid. `txn_levels_max` therefore limits how deeply the
+/// decoder follows nested transactions.
 fn describe(method: Method, request: &Bytes, txn_levels_max: usize) -> Description {
     let mut content = String::new();
     let count = match method {

@@ -163,10 +163,11 @@ impl Space {
     }
 }
 
-/// Returns whether the store may grow by `bytes`: they must fit into the quota, and no `SHORTAGE` alarm may forbid it.
+/// Returns whether the store may grow by `bytes`. This requires that the bytes fit into the quota, and that no
+/// `SHORTAGE` alarm forbids growth.
 ///
-/// A member raises that alarm when its store reaches the quota. Another member's alarm forbids growth until it is
-/// cleared. This member's own alarm forbids growth only while its store is still close to the quota.
+/// A member raises a `SHORTAGE` alarm when its store reaches the quota. Another member's alarm forbids growth until the
+/// alarm is cleared. This member's own alarm forbids growth only while its store is above 90 percent of the quota.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();
@@ -175,8 +176,10 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     !is_short && quota.fits(live_bytes, bytes)
 }
 
-/// Raises the space alarm, as operators expect whenever a write is refused for lack of space. Returns the error for
-/// that write.
+/// Raises this member's space alarm unless it is already active, and returns the error `NoSpace` for the refused write.
+///
+/// The alarm is `SHORTAGE`, which still admits the small writes that applications need on a full store. With
+/// `sticky_nospace` it is etcd's NOSPACE, which refuses every put.
 async fn raise_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };

@@ -29,8 +29,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring the cost of a write takes about `1 / MEASURING_PART` of the time that applying the write takes.
-/// `await_turn` uses this ratio to tell the thread's scheduler (`turns`) how much work the measuring was.
+/// The factor by which measuring a write's cost is faster than applying the write. `await_turn` divides the write's
+/// work by this factor, and reports the result to the thread's scheduler (`turns`) as the work of measuring.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
@@ -90,9 +90,9 @@ impl Authorized {
 
         self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
         let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // The `costly_writes` queue is fair between connection numbers. Give each connection two numbers (`line`), so
-        // that its light writes do not wait behind its heavy writes. This matters for a proxy, whose one connection
-        // carries the writes of many clients.
+        // The `costly_writes` queue shares its capacity fairly between connections. Queue a connection's light writes
+        // and its heavy writes as if they came from two connections, so that light writes do not wait behind heavy
+        // ones. This matters for a proxy, whose one connection carries the writes of many clients.
         let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }

@@ -41,11 +41,11 @@ const KEEP_FACTOR: u64 = 3;
 /// has its cost measured before it is proposed.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// The fixed part of the margin by which a write's work may exceed its estimate on the first attempt (see `allowance`).
-/// The work can grow because other clients create keys after the write is measured and before it is applied.
+/// Extra work that a write's allowance permits on the first attempt, on top of 125 percent of its estimate. The margin
+/// is needed because other clients may create keys after the write is measured and before it is applied.
 const SPARE_WORK: u64 = 256 << 10;
-/// Base of the margin by which the bytes that a write stores may exceed its estimate. The first attempt to propose the
-/// write has no such margin. Retry `n` has `SPARE_STORED * 4^n` bytes: 4 KiB, 16 KiB, and so on.
+/// Sets how many bytes a retried write may store beyond its estimate. Retry `n` may store `SPARE_STORED * 4^n` extra
+/// bytes: 4 KiB, 16 KiB, and so on. The first attempt may store no extra bytes.
 const SPARE_STORED: u64 = 1 << 10;
 /// Maximum number of attempts to propose one write. The apply loop refuses a write whose cost has grown beyond its
 /// allowance (its estimate plus margins), and the member then proposes it again. The margins `SPARE_WORK` and

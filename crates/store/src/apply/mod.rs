@@ -280,7 +280,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Ends a lease and deletes its keys. Each deletion record stores an `Author` message that says who deleted the key
-    /// and why. It combines the command's author, the lease's id and the fields that are set in `cause`.
+    /// and why. That message combines the command's author, the lease's id and the fields that are set in `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
         self.note_lease(0x13, id);
