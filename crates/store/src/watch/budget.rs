@@ -60,8 +60,8 @@ impl Budget {
         self.queued_bytes
     }
 
-    /// Returns whether a queue should be dropped because its stream has stopped taking from it. `moved_at` is the value
-    /// of [`Self::now`] when the stream last did so.
+    /// Returns whether a stream's client has stopped reading, so that the hub should drop the stream's queue.
+    /// `moved_at` is the value of [`Self::now`] when the client was last seen to keep up.
     pub(super) fn is_stale(&self, moved_at: u64) -> bool {
         self.queued_bytes - moved_at > QUEUED_BYTES_MAX
     }

@@ -1,7 +1,6 @@
-//! Reads history for watchers that are behind. The work is divided into bounded turns, and one read serves many
-//! watchers.
+//! Reads history for watchers that are behind. One read serves many watchers.
 //!
-//! Each turn has three phases:
+//! Each call of `WatchHub::work` does a bounded amount of work, in three phases:
 //!
 //! - *Sweep*: [`Registry::sweep`] does the cleanup that publishing has deferred.
 //! - *Near*: watchers in the *near queue* get their next piece of history, first come, first served. This queue holds
@@ -12,8 +11,8 @@
 //!   So a thousand watchers cost one scan, however few records they match. If the scan is already beyond a watcher's
 //!   revision, the watcher waits for the next scan.
 //!
-//! A waiting watcher's `Stage` holds the next revision that it needs. After each turn, all its events below that
-//! revision have been queued or sent.
+//! A waiting watcher's `Stage` holds the next revision that the watcher needs. After each call, all of the watcher's
+//! events below that revision have been queued or sent.
 
 use super::budget::RevisionSize;
 use super::event::EventRecord;
@@ -34,13 +33,12 @@ use std::sync::atomic::Ordering::Acquire;
 const KEY_BYTES: usize = 128 << 10;
 /// Limit on the bytes of history that one call of `read_keys` reads for all its watchers together.
 const KEYS_BYTES: usize = 1 << 20;
-/// Number of past events that are handed to the watchers of ranges before the registry's lock is released. It is
-/// exceeded only to complete a revision.
+/// Limit on the events from history that the hub hands to watchers of ranges each time it holds its lock. The hub
+/// exceeds the limit only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher is *dense* if it matched at least 1 in `SPARSE` of the records last read for it. Reading the log just for
-/// such a watcher wastes little. So it gets its own reads even when it is far behind, and does not wait to share a scan
-/// of the log with other watchers.
-const SPARSE: usize = 16;
+/// A watcher is *dense* if it matched at least 1 in `DENSE_RATIO` of the records last read for it. A dense watcher does
+/// not wait for the shared scan, even when it is far behind. It gets its own reads, because they waste little.
+const DENSE_RATIO: usize = 16;
 
 /// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
 /// the history is read, when the registry's lock is not held.
@@ -91,15 +89,15 @@ enum Fate {
     Compacted(i64),
     /// The watchers wait until the broken record is repaired.
     Stuck,
-    /// The watchers are cancelled, because the store is damaged.
+    /// The watchers are cancelled, because the store is in quarantine or no other member can repair the record.
     Broken,
     /// The watchers retry, because a snapshot replaced the store during the read.
     Again,
 }
 
 impl WatchHub {
-    /// Does a bounded amount of work (one *turn*) for the watchers that are behind, and may read files for it. Returns
-    /// whether there may be more to do.
+    /// Does a bounded amount of work for the watchers that are behind. Returns whether there may be more to do. The
+    /// call may read from disk.
     pub(super) fn work(&self) -> bool {
         let mut recent = self.shared.working.lock();
         let swept = self.with(|registry| {
@@ -188,9 +186,9 @@ impl WatchHub {
         }
     }
 
-    /// Serves several watchers with one read. Reads a bounded piece of the log, starting at `from`, the next revision
-    /// that the first watcher in `waiting` needs. Then queues events for every watcher in `waiting` whose next revision
-    /// lies within that piece.
+    /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that the first
+    /// watcher in `waiting` needs next. Any other watcher in `waiting` gets its events too, if the read covers the
+    /// revision that it needs next.
     fn read_together(&self, waiting: &[Near], from: i64, to: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
         let reached = from..from.saturating_add(history::RECORDS_MAX as i64);
         let together = waiting.iter().filter(|near| reached.contains(&near.from));
@@ -238,16 +236,14 @@ impl WatchHub {
             }
         }
 
-        // The watchers that remain in `together` got all their events from this piece. Mark them as synced, or queue
-        // them for the history after the piece.
+        // Move the watchers to their next stage: each becomes synced, or waits for the next piece. The loop above has
+        // removed from `together` every watcher that could not take one of its events.
         self.with_quietly(woken, |registry| {
-            // Skip a watcher that needs only revisions after this piece. It keeps its place in line for a later read.
-            //
-            // But skip no watcher if the piece reaches the newest revision (`is_end`). All of them have then caught up,
-            // and `leave_near` marks them as synced.
+            // A watcher that starts after this piece keeps its place in the near queue. The exception is a piece that
+            // reaches the newest revision (`is_end`): no history is left to read, so every watcher becomes synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
-                registry.leave_near(near, part.next, given * SPARSE >= part.events().len());
+                registry.leave_near(near, part.next, given * DENSE_RATIO >= part.events().len());
             }
         });
     }
@@ -321,8 +317,8 @@ impl Registry {
         next
     }
 
-    /// Returns whether a watcher is still at the stage at which `near` was copied. The stage can change while history
-    /// is read without the lock.
+    /// Returns whether the watcher's stage still matches the copy in `near`. The stage can change while history is read
+    /// without the lock.
     fn is_unchanged(&self, near: &Near) -> bool {
         self.stage_of(near.address) == Some(near.stage())
     }

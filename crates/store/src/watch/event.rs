@@ -77,9 +77,9 @@ impl EventRecord {
 
     /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
     pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
-        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. The
-        // lookup at `main - 1` alone cannot detect a creation: a transaction may delete a key and then put it again.
-        // That put creates the key, yet the lookup would find the old value.
+        // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. A
+        // creation needs its own check, because a transaction may delete a key and then put it again. That put creates
+        // the key, but the lookup at `main - 1` below would still find the old value.
         let has_previous = previous && !self.is_creation();
         let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))

@@ -34,7 +34,7 @@ pub(super) enum Missing {
     Broken(DiskError),
     /// The store is in quarantine: its data may be wrong, so none of it is served.
     Untrusted,
-    /// A snapshot replaced the store during the read, which must be retried.
+    /// A snapshot replaced the store during the read. The caller must read again.
     Replaced,
 }
 
@@ -62,8 +62,8 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
     })
 }
 
-/// Selects the versions of a key for one read of history: from the start of `versions` up to revision `to`, or until
-/// `RECORDS_MAX` or `bytes_max` is reached. Also returns the revision at which the next read must start.
+/// Returns the versions of a key that fit into one piece, and the revision at which the next read must start. The piece
+/// ends at revision `to`. It ends earlier, at the end of a revision, once it reaches `RECORDS_MAX` or `bytes_max`.
 fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.take_while(|version| version.main <= to) {

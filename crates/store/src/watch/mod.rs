@@ -73,8 +73,8 @@ pub struct StreamLimits {
 /// The parameters with which a client creates a watcher.
 #[derive(Clone, Debug)]
 pub struct WatchSpec {
-    /// The watcher's id within its stream. A client may choose a positive id. The value 0 asks the stream to assign the
-    /// next unused id; assigned ids start at 0.
+    /// The watcher's id within its stream. A client may choose a positive id, or pass 0 to let the stream assign an
+    /// unused one. As in etcd, the stream counts from 0, so an assigned id can itself be 0.
     pub watch_id: i64,
     /// The keys to watch.
     pub range: KeyRange,
@@ -209,7 +209,8 @@ impl WatchHub {
         self.shared.registry.lock().streams.values().map(|stream| stream.behind as u64).sum()
     }
 
-    /// Returns the number of events that wait in the queues of all streams.
+    /// Returns the number of items that wait in the queues of all streams: events, progress notifications, and notices
+    /// that a watcher has ended.
     pub fn pending_events(&self) -> u64 {
         self.shared.registry.lock().streams.values().map(|stream| stream.waiting() as u64).sum()
     }

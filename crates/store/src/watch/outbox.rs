@@ -89,9 +89,11 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The total bytes ever queued for all streams ([`Budget::now`]) when this stream last took from its queue, or last
-    /// got an event with no other revision ahead of it. If the total grows far beyond this value, the client has
-    /// stopped reading, and the hub drops this stream's queue.
+    /// The value of [`Budget::now`] when the client was last seen to keep up. That value counts the bytes ever queued
+    /// for all streams. If it grows far beyond `moved_at`, the hub drops this stream's queue.
+    ///
+    /// The client keeps up when the stream takes from the queue. It also keeps up when a new event finds the queue
+    /// empty, or finds its own revision at the front.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -202,7 +204,7 @@ impl Stream {
         self.ahead.last().is_some_and(|(start, _)| *start > published)
     }
 
-    /// Returns whether the queue holds any items.
+    /// Returns whether the queue holds any items, including discarded ones.
     pub(super) fn has_more(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -272,9 +274,8 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue is empty or begins with this revision, so the client is keeping up. Record that in `moved_at`.
-            // Otherwise one huge revision could make the hub conclude that the client has stopped reading, and drop the
-            // queue.
+            // The queue is empty or begins with this revision, so the client is keeping up. Without this update, one
+            // huge revision could make the client look as if it had stopped reading, and the hub would drop its queue.
             self.moved_at = budget.now();
         }
 
@@ -291,9 +292,10 @@ impl Stream {
         }
     }
 
-    /// Takes items from the queue until their size reaches `bytes_max`, and then the rest of the current revision. The
-    /// limit is needed because taking costs memory: all streams share one copy of a queued event, but each stream
-    /// copies the events that it takes into its own response.
+    /// Takes items from the queue until their size reaches `bytes_max`. It exceeds the limit to complete a revision.
+    ///
+    /// The limit bounds memory. All streams share one copy of a queued event, but each stream copies the events that it
+    /// takes into its own response.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);

@@ -126,7 +126,8 @@ fn balance(node: &mut Box<Node>) {
         return node.update_summary();
     }
 
-    // Rotate the higher child up. If its inner subtree is the higher one, a double rotation is needed.
+    // Rotate the higher child up. If that child's inner subtree is higher than its outer one, first rotate the inner
+    // subtree up (a double rotation).
     let (higher, lower) = if left > right { (LEFT, RIGHT) } else { (RIGHT, LEFT) };
     let child = node.sides[higher].as_mut().expect("the higher side");
     if height(&child.sides[lower]) > height(&child.sides[higher]) {

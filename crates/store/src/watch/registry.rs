@@ -280,7 +280,7 @@ impl Registry {
         self.next_turn
     }
 
-    /// Switches a watcher that has caught up to getting events as they are published.
+    /// Marks a watcher as synced, so that it gets events as they are published. The watcher must have caught up.
     pub(super) fn join(&mut self, address: Address) {
         self.set_stage(address, Stage::Synced);
         let published = self.published;
@@ -330,9 +330,9 @@ impl Registry {
                     }
                 });
 
-                // Wake the history reader's thread from time to time, so that it drops the queues of clients that have
-                // stopped reading (`sweep_stale`). No stream has the id 0, so the call wakes nothing if the hub has no
-                // such thread.
+                // Wake the history reader's thread from time to time. It drops the queues of clients that have stopped
+                // reading (`sweep_stale`). If the hub has no such thread, the call wakes the given stream instead. No
+                // stream should be woken here, so pass the unused id 0.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -373,8 +373,8 @@ impl Registry {
         wasted
     }
 
-    /// Parks every watcher that has just fallen behind, and removes the watchers of closed streams from `self.lists`.
-    /// Parking takes a watcher out of `Lists::synced` (see `set_stage`), so `publish` stops visiting both kinds.
+    /// Removes from `Lists::synced` the watchers that `publish` would visit in vain: those that have just fallen
+    /// behind, and those of closed streams. The watchers that fell behind are parked.
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {

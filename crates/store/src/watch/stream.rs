@@ -69,9 +69,9 @@ impl WatchStream {
     /// Requests a [`Delivery::Progress`], which tells the client that all watchers of the stream have reached a
     /// revision.
     ///
-    /// If every watcher already has all its events, this call returns the reply. The caller must send it before it does
-    /// anything else with the stream. If the caller created a watcher first, the client would wrongly conclude that the
-    /// new watcher has reached that revision too.
+    /// If every watcher already has all its events, this call returns the reply. The caller must send the reply before
+    /// it does anything else with the stream. For example, if a new watcher's `created` response came before the reply,
+    /// the client would wrongly conclude that this watcher has reached the revision too.
     ///
     /// If some events are outstanding, this call returns `None`, and [`Self::next`] returns the reply once all watchers
     /// have caught up. Requests that wait at the same time share that reply. As in etcd, there is no reply if the
@@ -111,8 +111,8 @@ impl WatchStream {
     /// Returns the next deliveries, up to about `bytes_max` bytes, without splitting a revision. If the result is
     /// empty, the caller should wait for the stream's `wake` callback.
     ///
-    /// This call reads previous values from disk. It also reads history if the hub has no history reader
-    /// ([`WatchHub::keep`]).
+    /// This call may read from disk. It reads the previous values of keys for watchers that set `prev_kv`. It also
+    /// reads history if no dedicated thread does so ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
         self.next_with_large(bytes_max, &|_| false).1
     }
@@ -157,10 +157,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // The events cannot be read. Normally `stop_at` makes the watcher wait for a repair, or cancels
-                        // it and returns `Broken`. But if `taken.end` is set, the watcher is already removed, and
-                        // `stop_at` returns `None`. The client must still learn that the watcher has ended, so send
-                        // `Broken` in that case too.
+                        // The events cannot be read, so `stop_at` makes the watcher wait for a repair, or ends it. If
+                        // `taken.end` is set, the watcher has already ended, and `stop_at` returns `None`. The client
+                        // has not been told yet, so send `Broken` here.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -176,8 +175,8 @@ impl WatchStream {
 
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // A watcher's events could not be read, so it is not true that all watchers have reached this revision.
-            // Repeat the progress request. It is answered at once if that watcher has ended.
+            // Do not send this reply: one watcher has not reached the revision, because its events could not be read.
+            // Request progress again instead. If that watcher has ended, the new request may be answered at once.
             Some(_) => deliveries.extend(self.request_progress()),
             None => {}
         }
@@ -226,8 +225,8 @@ impl Registry {
             match queued.item {
                 Item::Event { event, .. } => {
                     // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
-                    // For the watcher's last queued item, use `reached` if that is higher. `reached` is the revision
-                    // that the store had when the watcher finished reading history.
+                    // If the queue holds nothing more for the watcher, use `reached` if that is higher. `reached` is
+                    // the revision that the store had when the watcher finished reading history.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
