@@ -156,8 +156,8 @@ fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
-/// Returns whether the command is one that only a leader issues, without a client (id 0): the automatic promotion of a
-/// learner, or a digest check. `stop_leading` drops such commands from the queues.
+/// Returns whether this member issued the command in its role as the leader: a digest check, or the automatic promotion
+/// of a learner. Such commands have no client, so their id is 0. `stop_leading` drops them from the queues.
 fn is_own(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }

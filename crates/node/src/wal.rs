@@ -126,8 +126,9 @@ impl Recovered {
     /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
     /// entry's index and term.
     ///
-    /// `received_index` is the index of the snapshot that the store received from another member, or 0 if there was
-    /// none. If the store is still at that index, the log need not contain the entry.
+    /// The second check is skipped if the store has applied nothing since it installed another member's snapshot,
+    /// because the entry then came with the snapshot. `received_index` is that snapshot's index, or 0 if there was no
+    /// snapshot.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -231,8 +232,8 @@ impl Wal {
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// Reads as much of a damaged log as possible. The third value of the result describes the damage. It is `None` if
-    /// nothing of value was lost, that is, if a store at `applied_index` needs none of the damaged data.
+    /// Reads as much of a damaged log as possible. The returned `DiskError` describes the damage. There is no error if
+    /// the log is intact, or if a store at `applied_index` needs none of the damaged data.
     ///
     /// The salvaged log may lack entries and votes that this member has acknowledged. So a member may continue from it
     /// only if the rest of its cluster is gone.
@@ -613,9 +614,11 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
     file.sync()
 }
 
-/// Creates a segment from a spare or a new file. The header is synced before the file is renamed to the segment's name,
-/// and the rename is synced before any frame is written. So a crash cannot leave a segment with an invalid header. If
-/// recovery finds one, it can be sure that the file is damaged.
+/// Creates a segment from a spare or a new file.
+///
+/// A crash cannot leave a segment with an invalid header, so recovery can treat an invalid header as damage. The order
+/// of the steps ensures this: the header is synced before the file gets the segment's name, and the rename is synced
+/// before any frame is written.
 fn make_segment(
     disk: &dyn Disk,
     folder: &str,

@@ -113,8 +113,8 @@ impl Node {
         self.tick_store_repair(now_ms);
     }
 
-    /// Proposes a `DigestCheck` if this member leads and the configured interval has passed. Each member that applies
-    /// it reports a hash of its data, so that the hashes can be compared. This is called a digest round.
+    /// Starts a digest round if this member leads and a round is due. The leader proposes a `DigestCheck` entry. Each
+    /// member that applies the entry reports a hash of its data, so that the hashes can be compared.
     fn open_round(&mut self, now_ms: u64) {
         let interval_ms = self.config.digest_interval_ms;
         let commit = self.consensus.commit();

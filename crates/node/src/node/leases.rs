@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Renewals are kept only in memory, so a starting member normally assumes that it has lost some. The exception
-        // is the first start after an import from etcd, when the member has never run. Only freshly imported records
-        // have `remaining_s` (the time that the lease had left in etcd), so that field identifies this case.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some renewals.
+        // A member that has never run has forgotten none. That is the case at the first start after an import from
+        // etcd. Only then can a record have `remaining_s`, the time that the lease had left in etcd.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -222,12 +222,12 @@ impl Node {
         }
     }
 
-    /// Returns whether a quorum of the current voters has every acknowledged renewal. Membership changes wait until
-    /// this holds.
+    /// Returns whether every renewal that was acknowledged to a client is stored on a quorum of the current voters.
+    /// Membership changes wait until this is true, so that no renewal is lost in an election.
     ///
-    /// The wait keeps renewals from being lost in an election. A renewal is stored on a quorum, and a new leader
-    /// collects deadlines from a quorum, so the two quorums must share a member. They are sure to share one if at most
-    /// one membership change lies between them. After two changes they may not.
+    /// A new leader collects the deadlines from a quorum. It learns of a renewal only if that quorum overlaps the
+    /// quorum that stored the renewal. The two quorums always overlap across one membership change, but may not across
+    /// two.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))

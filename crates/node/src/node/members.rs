@@ -26,8 +26,8 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it transfers leadership, when a promoted learner is replacing it. The learner needs
-/// this time to hear of its promotion. It cannot campaign until it knows that it is a voter.
+/// Ticks that a leader waits before it hands over during its own replacement. The promoted learner needs this time to
+/// hear that it is a voter, because only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
 /// A learner may be promoted once its last log index is at least this many tenths of the leader's last index. etcd uses
 /// the same threshold.
@@ -36,8 +36,8 @@ const READY_TENTHS: u64 = 9;
 /// The leader's state for membership changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The commit index one tick ago. A learner whose log reaches this index counts as caught up. It is `None` in a
-    /// leader's first tick.
+    /// The commit index one tick ago, or `None` in a leader's first tick. A learner whose log reaches this index counts
+    /// as caught up.
     commit_before: Option<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
@@ -103,9 +103,10 @@ impl Node {
         }
     }
 
-    /// Transfers leadership if this leader is being replaced: the cluster is in a joint configuration (old and new
-    /// voters), and the leader is only among the old voters. Its successor then proposes the entry that ends the joint
-    /// configuration. Runs once per tick.
+    /// Transfers leadership once this leader has been an outgoing voter for `JOINT_TICKS`. Runs once per tick.
+    ///
+    /// In a joint configuration, an outgoing voter is among the old voters but not among the new ones. The next leader
+    /// proposes the entry that ends the joint configuration.
     pub(super) fn hand_over_when_replaced(&mut self) {
         if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
             self.changes.goes_since = None;

@@ -7,8 +7,8 @@ use super::{Node, Role};
 use crate::reads::Asked;
 
 impl Node {
-    /// Returns the context of this process's read-index request number `counter`. The context is the request's id,
-    /// which Raft returns with the reply. It is unique across all members and their restarts.
+    /// Builds the context for the read-index request with the sequence number `counter`. A context is a request id that
+    /// Raft returns with the reply. The member id and the process id make it unique across members and restarts.
     fn context(&self, counter: u64) -> [u8; 24] {
         let mut context = [0; 24];
         context[..8].copy_from_slice(&self.config.id.to_le_bytes());

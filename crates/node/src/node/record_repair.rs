@@ -70,9 +70,11 @@ impl Node {
         self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes another member's copies of the broken records to the store. If some records are still broken afterwards,
-    /// the store reports them through `records_wanted`, which asks the next member without delay. Once every member has
-    /// been asked, the next pass over them starts only after an election timeout.
+    /// Passes another member's copies of the broken records to the store.
+    ///
+    /// Also makes the next request due now, unless the latest request ended a pass over all other members. In that case
+    /// the next request waits for an election timeout. The request is sent only if the store then reports, through
+    /// `records_wanted`, that records are still broken.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

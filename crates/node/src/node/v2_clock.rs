@@ -62,9 +62,11 @@ impl V2Clock {
         self.expiry_index = 0;
     }
 
-    /// Replaces the timestamp of a v2 write with the current time on the leader's v2 clock. The write's deadline moves
-    /// as far as its timestamp, so its TTL stays the same. Returns `false` if the write must wait, because
-    /// `take_v2_clock` has not started the clock yet.
+    /// Replaces the timestamp of a v2 write with the current time on the leader's v2 clock. Shifts the write's deadline
+    /// by the same amount, so that the TTL stays the same.
+    ///
+    /// Returns `false` if the write must wait until `take_v2_clock` has started the clock. Below feature level 3 there
+    /// is no v2 clock, so the write stays unchanged and the result is `true`.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
 
@@ -87,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Proposes to shift the leader's clock and all deadlines if the clock has drifted too far from the wall clock.
+    /// Proposes to shift the v2 clock and all deadlines if the v2 clock has drifted too far from the wall clock.
     fn follow_time_of_day(&mut self, now_ms: u64) {
         let (Some(own), Some(time_of_day)) = (self.v2_clock.own, self.v2_clock.time_of_day) else { return };
         let time_ns = time_of_day.at(now_ms);

@@ -151,8 +151,8 @@ impl Node {
         }
     }
 
-    /// Returns whether a leader's messages must wait until its writes are durable. Normally they need not wait. The two
-    /// exceptions below concern a sole voter: after a crash, no other voter can tell it what it has forgotten.
+    /// Returns whether a leader's messages must wait until its writes are durable. Normally the messages are sent at
+    /// once. Both exceptions below concern a sole voter, which has no other voter to restore what it loses in a crash.
     fn must_hold_messages(&self, changes_members: bool) -> bool {
         // A sole voter becomes the leader before its new term is on disk. If it sent entries to a learner and then
         // crashed, it would lead that term a second time, and could send other entries with the same index and term.
@@ -165,9 +165,11 @@ impl Node {
         self.consensus.is_leader() && (is_term_unwritten || (is_change_unwritten && self.consensus.is_sole_voter()))
     }
 
-    /// Writes the commit index to the log once it has been unchanged for a tick. Normally it is written together with
-    /// the next entry, but an idle cluster has no next entry. The write matters if all members crash and one restarts
-    /// alone: with no leader to ask, it can apply entries only up to the commit index on its disk.
+    /// Writes the commit index to disk if the index has not changed for a tick. Normally the index is written with the
+    /// next entry, but an idle cluster has no next entry.
+    ///
+    /// This write matters if all members crash and only one restarts. That member has no leader to ask, so it can apply
+    /// entries only up to the commit index on its disk.
     pub(super) fn write_commit(&mut self) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
         if commit != self.hard_state.commit || !self.writes.is_empty() || self.installing.is_some() {
