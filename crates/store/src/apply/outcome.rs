@@ -34,7 +34,7 @@ pub struct Outcome {
     pub operations: OperationCounts,
 }
 
-/// The reply to a command. The member that sends it adds the response header.
+/// The reply to a command, without the response header. The member that answers the client adds the header.
 #[derive(Clone, Debug)]
 pub struct Reply {
     /// The store's revision after the command.
@@ -66,7 +66,7 @@ pub enum ReplyBody {
     /// The reply to a change of the v2 tree.
     V2(Box<ChangeOutcome>),
     /// The reply to a command that changes an operator's limits, such as the maximum number of keys under a prefix. The
-    /// `header` field of the response is not filled in yet.
+    /// store leaves the response's `header` empty, and the server fills it in.
     Limits(Box<LimitResponse>),
     /// A reply that consists only of the header.
     Done,

@@ -289,8 +289,8 @@ impl AnswerFields {
         })
     }
 
-    /// After `next_encoded` has failed on a damaged record, returns whether another member may be able to repair the
-    /// record; see [`RangeItems::awaits_repair`].
+    /// Returns whether another member may be able to repair the damaged record on which `next_encoded` failed. See
+    /// [`RangeItems::awaits_repair`].
     pub fn awaits_repair(&self) -> bool {
         self.items().next_back().is_some_and(RangeItems::awaits_repair)
     }

@@ -76,8 +76,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
-                // deletes that key. Request validation already refuses most transactions that delete and put the same
-                // key. But as in etcd, it misses a deletion whose range extends to the end of the key space.
+                // deletes that key. Request validation refuses most such transactions. But, as in etcd, validation
+                // misses a deletion whose range extends to the end of the key space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -176,8 +176,10 @@ fn reads_values(range: &RangeRequest) -> bool {
 }
 
 /// Returns whether any step after the first write reads a stored value. Such a read could hit a damaged record when the
-/// transaction is already partly applied. Range steps count only if a client waits for the reply at this member
-/// (`answer`), because `execute` skips them otherwise.
+/// transaction is already partly applied.
+///
+/// `answer` says whether a client waits for the reply at this member. If it is false, range steps are ignored, because
+/// `execute` skips them.
 fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     let first_change = steps.iter().position(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     let later = first_change.map_or(&[][..], |first| &steps[first + 1..]);

@@ -40,12 +40,12 @@ pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
     /// Keys that refer to a nonexistent lease, grouped by lease id. Data imported from etcd may contain such keys.
     ///
-    /// If a lease with that id is granted later, `grant` attaches the keys to it. This keeps all members equal: a
-    /// member that restarts after the grant also attaches these keys, because their records name the lease.
+    /// If a lease with that id is granted later, `grant` attaches the keys to it. Otherwise members would diverge: a
+    /// member that restarts after the grant attaches these keys anyway, because their records name the lease.
     ///
     /// No set in the map is empty. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// The sequence number of the latest grant or renewal of any lease.
+    /// A counter that every grant and renewal of any lease increments. Its value is the latest sequence number.
     count: u64,
 }
 
@@ -67,7 +67,7 @@ impl Leases {
         self.by_id.iter().map(record).collect()
     }
 
-    /// Returns the sequence number of the latest grant or renewal.
+    /// Returns the counter of grants and renewals, whose value is the latest sequence number.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }

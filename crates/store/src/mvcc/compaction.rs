@@ -18,10 +18,10 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// The cost of pruning one key, in bytes of a compaction step's work budget.
+/// Bytes that a compaction step charges against its `bytes_max` for pruning one key.
 const KEY_COST_BYTES: usize = 256;
-/// The cost of marking one record as dead (no longer needed on disk), in bytes of a step's work budget. Limiting only
-/// the keys per step would not be enough, because one key may have millions of records.
+/// Bytes that a step charges against its `bytes_max` for marking one record as dead (no longer needed on disk). A limit
+/// on keys alone would not bound a step, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
 /// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
 /// longer, its oldest compactions skip the hash.
@@ -64,10 +64,11 @@ pub(crate) struct Compaction {
     stage: Option<Stage>,
     /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
     rewrite: bool,
-    /// Whether a defragmentation was requested and has not started yet. It starts when `jobs` is empty, so that it also
-    /// frees the records that the queued compactions mark dead.
+    /// Whether a defragmentation waits to start. A defragmentation is a thorough rewrite: it also covers segments that
+    /// are mostly live. It waits until `jobs` is empty, so that it frees the records that those jobs mark dead.
     is_thorough: bool,
-    /// Why the latest step could not begin a rewrite, if the disk was too full for one.
+    /// Set if the latest step could not begin a rewrite because the disk was too full. The value says whether the
+    /// shortage of space is temporary.
     pub(crate) shortage: Option<Shortage>,
     /// The leaf nodes that pruning has removed from the key index's tree. Their memory is freed later, a little at a
     /// time, because freeing gigabytes at once can stall the machine.
@@ -165,8 +166,8 @@ impl Compaction {
         }
         if self.rewrite {
             self.rewrite = match rewrite(core, log, bytes_max) {
-                // The rewrite found a broken record, so stop. Once the record is repaired, `Store::renew` restarts the
-                // rewrite.
+                // The rewrite found a broken record, so stop. After the record is repaired, `Store::renew` sets
+                // `self.rewrite` again.
                 Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => {
                     core.broken(&error);
                     false
@@ -253,8 +254,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         state.view = view;
     }
 
-    // The index does not refer to these copies, so nothing can read them. Mark them dead, so that their space can be
-    // reclaimed.
+    // `orphans` are the copies for which `relocate` found no matching version in the index. Nothing can read them, so
+    // mark them dead to let their space be reclaimed.
     for location in orphans {
         log.mark_dead(location);
     }

@@ -24,13 +24,12 @@ use crate::storage::revlog::{Checksums, Payload, Payloads};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Maximum number of key index lookups before the state's lock is released. Each record at or below the compact
-/// revision needs one lookup, which decides whether the record is hashed.
+/// Maximum number of records that are looked up in the key index before the state's lock is released. Only records at
+/// or below the compact revision need a lookup, which decides whether they are hashed.
 const RECORDS_PER_TURN: usize = 1_024;
-/// The cost of visiting one key in the index, in bytes of the work budget of one `HashRun::step`.
+/// Bytes that `HashRun::step` charges against its `bytes_max` for visiting one key in the index.
 const KEY_COST_BYTES: usize = 64;
-/// Fixed cost of hashing one record, in bytes of a step's work budget. The bytes read from disk for the record are
-/// charged in addition.
+/// Bytes that `HashRun::step` charges against its `bytes_max` for each record, on top of the bytes read from disk.
 const RECORD_COST_BYTES: usize = 256;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
@@ -45,11 +44,10 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// The revision that decides which old records (those at or below `compact_revision`) are hashed: a record is
-    /// hashed only if it is its key's current version at `reference`.
+    /// A record at or below `compact_revision` is hashed only if it is its key's current version at this revision.
     ///
-    /// Normally `reference` equals `revision`. To match etcd, it equals `compact_revision` if all keys are deleted and
-    /// a compaction at `revision` would keep no record.
+    /// The value is normally `revision`. To match etcd, it is `compact_revision` if a compaction at `revision` would
+    /// keep no record, which happens only if all keys are deleted.
     reference: i64,
     /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
@@ -103,8 +101,8 @@ impl HashRun {
         deletions: bool,
         checksums: Checksums,
     ) -> Self {
-        // etcd's hash has a special case: a compaction at `revision` would keep no record (see the field `reference`).
-        // A `Search` tests for this case. No search is needed if:
+        // A `Search` finds out whether a compaction at `revision` would keep no record. etcd's hash treats that as a
+        // special case (see the field `reference`). No search is needed in any of these cases:
         // - The store was never compacted. The special case only affects records up to the compact revision.
         // - A key is known to exist at `revision`.
         // - A restore with `--bump-revision` wrote an empty marker record, which counts as an existing key.
@@ -185,8 +183,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // Skip deletions, to match etcd. In etcd, compaction has already removed the deletions below the compact
-            // revision, and the hash skips the deletions exactly at that revision.
+            // Skip deletions, because etcd hashes none at or below the compact revision. Its compaction has removed the
+            // deletions below that revision, and its hash skips the deletions at that revision.
             let kept = !record.deletion
                 && visible(state.index.get(&record.key), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

@@ -31,8 +31,8 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. The estimate of
-/// the sort's CPU time in `in_turns` also uses this constant.
+/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. `in_turns` also
+/// counts these bytes, with a factor, in its estimate of the sort's CPU time.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
@@ -97,8 +97,8 @@ impl LongRange {
 /// The reason why a range ended without a reply.
 enum Stop {
     Failed(Error),
-    /// The request asked for the newest revision. While the read ran, newer revisions were written, and a compaction
-    /// removed the one being read. The read can be retried at the revision that is now the newest.
+    /// A compaction removed the revision that was being read. The request asked for the newest revision, not for a
+    /// fixed one, so the read can start again at the revision that is now the newest.
     Overtaken,
     /// The range needs more CPU time than the `work_max` argument of `in_turns` allows.
     Long,
@@ -116,8 +116,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) keys: KeyRange,
     /// Maximum number of keys to collect from the index; 0 means no limit.
     pub(crate) gather_max: usize,
-    /// Whether the gathered keys pass through `Plan::sort`, which then applies the request's limit. This is the case if
-    /// the request has revision filters, or asks for an order other than ascending by key.
+    /// Whether the gathered keys must pass through `Plan::sort`. That is true for any order other than ascending by
+    /// key. It is also true for a request with revision filters, because `sort` applies the limit to the filtered keys.
     pub(crate) is_sorted: bool,
 }
 
@@ -258,7 +258,7 @@ impl<'a> Plan<'a> {
         Version { lease, ..*version }.put_key_value(out, key, &[]);
     }
 
-    /// Returns the total length of the records that the sort has to read.
+    /// Returns the bytes of records that the sort must read. Only a sort by value of two or more keys reads any.
     fn sorted_bytes(&self, gathered: &Gathered) -> u64 {
         let lengths = gathered.hits.iter().map(|hit| u64::from(hit.location.length));
         if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }

@@ -54,7 +54,8 @@ pub(crate) fn read_work(version: &Version) -> u64 {
 pub(crate) struct Alarm {
     /// The member that the alarm is about; 0 stands for the whole cluster.
     pub(crate) member_id: u64,
-    /// An `AlarmType`, or Quorate's own type for a store that has reached its quota, [`crate::meta::quota::SHORTAGE`].
+    /// An `AlarmType` or [`crate::meta::quota::SHORTAGE`]. `SHORTAGE` is Quorate's own alarm type for a store that has
+    /// reached its quota.
     pub(crate) kind: i32,
 }
 
@@ -85,7 +86,7 @@ pub(crate) struct State {
     /// The limits that operators have set, such as request rates or the maximum number of keys under a prefix. Code
     /// that changes them must call [`Core::publish_limits`].
     pub(crate) limits: Limits,
-    /// While a Raft log entry is being applied, a summary of the state before that entry; `None` between entries. See
+    /// A summary of the state before the Raft log entry that is being applied. It is `None` between entries. See
     /// [`State::boundary`].
     pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
@@ -130,8 +131,10 @@ pub(crate) struct Core {
     pub(crate) quarantined: AtomicBool,
     /// The HashKV results that recent compactions computed, so that members can be compared at those revisions.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
-    /// The revision of the latest compaction that has finished removing old versions from the key index. When the store
-    /// is opened or a snapshot is installed, it is set to the compact revision, even if that work is unfinished.
+    /// The revision up to which compaction has removed old versions from the key index.
+    ///
+    /// There is one exception. Opening the store or installing a snapshot sets this to the compact revision at once,
+    /// although the index may still hold older versions.
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
@@ -181,9 +184,9 @@ impl Core {
         self.auth_mark.store(auth_mark(auth), Ordering::Release);
     }
 
-    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The value is 0 if there are
-    /// no limits. Otherwise it is the state's digest, a running hash that changes whenever the limits do. `| 1` makes
-    /// sure that this value is never 0.
+    /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The state's digest serves as
+    /// that value, because every change of the limits changes the digest. The value 0 means that there are no limits,
+    /// so `| 1` keeps a digest from being 0.
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }
@@ -275,8 +278,8 @@ impl State {
         count
     }
 
-    /// Visits the keys of a range in order, each with its version at `revision`. At the newest revision the index skips
-    /// deleted keys. At an older revision, a key that did not exist is visited with `None`.
+    /// Visits the keys of a range in order, each with its version at `revision`. At the newest revision, only existing
+    /// keys are visited. At an older revision, every key in the index is visited, with `None` if it did not exist then.
     pub(crate) fn walk(&self, range: &KeyRange, revision: i64, visit: &mut VisitVisible<'_>) {
         if revision >= self.revision {
             self.index.walk_live(range, &mut |key, versions| visit(key, versions.last().as_ref()));
@@ -308,8 +311,8 @@ impl State {
         resume
     }
 
-    /// Computes the current usage of each limit in `limits.0[first..]` that caps the keys or bytes under a prefix. The
-    /// usage is added to the limit's `used` field, which must be 0 before the call.
+    /// Counts the keys or bytes that are stored under the prefix of each storage limit, and adds the result to the
+    /// limit's `used` field. That field must be 0 before the call. Limits before index `first` are skipped.
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
@@ -326,9 +329,9 @@ impl State {
 
     /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
     ///
-    /// A CORRUPT alarm that a client raised always blocks changes. One that the cluster raised for a single damaged
-    /// member does not. The cluster's own alarm blocks changes only if it has member id 0, which means that no majority
-    /// of members agrees on the state's hash.
+    /// An alarm that a client raised always blocks changes. An alarm that the cluster raised itself blocks changes only
+    /// if its member id is 0, which means that no majority of members agrees on the digest. So a single damaged member
+    /// does not stop the cluster's writes.
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
         let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);
@@ -355,9 +358,10 @@ impl State {
         self.v2.bytes() + self.leases.len() as u64 * LEASE_BYTES
     }
 
-    /// Returns a summary of the state (revision, digest and more) after the last completely applied Raft log entry. The
-    /// writer may release the lock in the middle of a long entry. During such an entry, this returns the summary that
-    /// the writer saved in `entry_begun` before it began.
+    /// Returns a summary of the state (revision, digest and more) after the last completely applied Raft log entry.
+    ///
+    /// A reader may see a partly applied entry, because the writer releases the lock during long entries. The result is
+    /// then `entry_begun`, the summary that the writer saved before that entry.
     pub(crate) fn boundary(&self) -> Boundary {
         self.entry_begun.unwrap_or_else(|| {
             let others = [self.leases.count(), self.leases.len() as u64, self.compact_revision as u64];

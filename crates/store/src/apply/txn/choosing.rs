@@ -144,8 +144,8 @@ impl<'a> Choosing<'a> {
     }
 }
 
-/// Returns whether a comparison fails for this version of a key. A comparison over a range stops at the first such key.
-/// This function reads no value, so the comparison's target must not be `Value`.
+/// Returns whether this version of a key fails the comparison, and so ends it: a comparison over a range stops at the
+/// first key that fails. The comparison's target must not be `Value`, because this function reads no value.
 pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
 }

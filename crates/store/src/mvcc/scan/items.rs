@@ -204,8 +204,8 @@ impl RangeItems {
         KeptFiles(views.collect())
     }
 
-    /// After `next_encoded` has failed on a damaged record, returns whether another member may be able to repair the
-    /// record. After the repair, the next call of `next_encoded` resumes at that record.
+    /// Returns whether another member may be able to repair the damaged record on which `next_encoded` failed. After
+    /// the repair, the next call of `next_encoded` resumes at that record.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }
