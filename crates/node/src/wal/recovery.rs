@@ -378,12 +378,11 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // A new leader's entry replaces an entry from an older segment that was not replayed. All entries replayed
-            // so far come after the replaced entry, so they are obsolete. Discard them, and start the log after the new
-            // entry.
+            // A new leader overwrote the log from `entry.index` on, and the old entry at that index was in a segment that
+            // has since been removed. All entries replayed so far have higher indexes, so they were overwritten too.
             //
-            // The new entry need not be kept, because the store has already applied the committed entry at this index.
-            // The node removes a segment only when the store has applied every index that occurs in that segment.
+            // A segment is removed only after the store has applied every index in it. So the store does not need
+            // `entry` either, and the log can start right after it.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());

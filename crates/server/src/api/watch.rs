@@ -124,15 +124,15 @@ struct WatchCall<B> {
 struct DeferredRequest {
     wait: Admission,
     /// The stage from which the request continues when `wait` completes.
-    progress: Progress,
+    stage: Stage,
     /// The request as the client sent it.
     bytes: Bytes,
 }
 
 /// The stage that a request to create a watcher has reached. The stage records which waits are over, so that they are
-/// not repeated. This type is unrelated to progress notifications.
+/// not repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum Stage {
     New,
     /// The request has waited for this member to catch up with the leader, because its auth token was newer than this
     /// member's users and roles. The request reaches this stage even if the wait fails.
@@ -337,12 +337,12 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Handles the client's requests until none is ready, the chunk is full, or [`REQUESTS_PER_CHUNK`] is reached.
     fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_CHUNK {
-            while let Some(DeferredRequest { wait, progress, bytes }) = &mut self.deferred {
+            while let Some(DeferredRequest { wait, stage, bytes }) = &mut self.deferred {
                 let Poll::Ready(waited) = wait.as_mut().poll(cx) else { return Ok(()) };
-                let (progress, bytes) = (*progress, bytes.clone());
+                let (stage, bytes) = (*stage, bytes.clone());
                 self.deferred = None;
                 waited?;
-                self.take_request(bytes, progress, chunk)?;
+                self.take_request(bytes, stage, chunk)?;
             }
             if self.half_closed {
                 return Ok(());
@@ -361,7 +361,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 }
                 Poll::Ready(Some(Ok(bytes))) => {
                     self.request.count_received(Method::Watch, &bytes);
-                    self.take_request(bytes, Progress::New, chunk)?;
+                    self.take_request(bytes, Stage::New, chunk)?;
                 }
             }
         }
@@ -371,8 +371,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Handles one create, cancel or progress request.
-    fn take_request(&mut self, bytes: Bytes, progress: Progress, chunk: &mut Gathered) -> Result<(), Status> {
+    /// Handles one request of the client. If the request was deferred, `stage` tells how far it got before that.
+    fn take_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut Gathered) -> Result<(), Status> {
         let started = Instant::now();
         turns::made((REQUEST_WORK + bytes.len()) as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
@@ -382,7 +382,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
                 self.refuse(&create, &refusal_text(WatchRefused::Compacted), chunk);
             }
-            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes, progress) {
+            Some(RequestUnion::CreateRequest(create)) => match self.authorize(&create, bytes, stage) {
                 Some(Ok(call)) => self.create(call, &create, chunk),
                 Some(Err(status)) => self.refuse(&create, &status.go_text(), chunk),
                 None => return Ok(()),
@@ -414,28 +414,28 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         &mut self,
         create: &WatchCreateRequest,
         bytes: Bytes,
-        progress: Progress,
+        stage: Stage,
     ) -> Option<Result<Authorized, Status>> {
         let act = Act::Watch { key: &create.key, range_end: &create.range_end };
-        let outcome = match progress {
-            Progress::New => self.request.authorize_unless_behind(act),
-            Progress::CaughtUp | Progress::Admitted => Some(self.request.authorize_applied(act)),
+        let outcome = match stage {
+            Stage::New => self.request.authorize_unless_behind(act),
+            Stage::CaughtUp | Stage::Admitted => Some(self.request.authorize_applied(act)),
         };
 
-        let (wait, progress) = match &outcome {
+        let (wait, stage) = match &outcome {
             None => {
                 // The auth token is newer than this member's users and roles, so wait until the member has caught up
                 // with the leader. Ignore an error of that wait, because the token is checked again afterwards anyway.
                 let request = self.request.clone();
-                (async move { request.catch_up().await.or(Ok(())) }.boxed(), Progress::CaughtUp)
+                (async move { request.catch_up().await.or(Ok(())) }.boxed(), Stage::CaughtUp)
             }
-            Some(Ok(call)) if progress != Progress::Admitted => match call.admit(act) {
-                Some(wait) => (wait, Progress::Admitted),
+            Some(Ok(call)) if stage != Stage::Admitted => match call.admit(act) {
+                Some(wait) => (wait, Stage::Admitted),
                 None => return outcome,
             },
             Some(_) => return outcome,
         };
-        self.deferred = Some(DeferredRequest { wait, progress, bytes });
+        self.deferred = Some(DeferredRequest { wait, stage, bytes });
         None
     }
 

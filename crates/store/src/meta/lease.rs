@@ -157,7 +157,7 @@ impl Leases {
         }
     }
 
-    /// Returns whether `id` is not 0 and no lease has this id.
+    /// Returns whether `id` names a lease that does not exist. The id 0 means "no lease", so it is never missing.
     pub(crate) fn is_missing(&self, id: i64) -> bool {
         id != 0 && !self.by_id.contains_key(&id)
     }

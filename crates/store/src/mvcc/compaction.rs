@@ -107,6 +107,7 @@ impl Compaction {
     }
 
     /// Returns whether every version that was pruned from the index is also marked dead, and no record is being moved.
+    /// Saving the index may begin only then.
     pub(crate) fn is_between_stages(&self, log: &RevLog) -> bool {
         let has_unmarked = matches!(&self.stage, Some(Stage::Pruning(pruning)) if !pruning.dead.is_empty());
         !has_unmarked && !log.is_rewriting()
