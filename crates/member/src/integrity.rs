@@ -38,7 +38,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
             (told, looked) = (false, None);
             continue;
         };
-        if !reader.awaits_repair() {
+        if reader.is_quarantined() || (told && !reader.awaits_repair()) {
             told = told || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
             continue;
         }
@@ -48,7 +48,18 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
         let examining = reader.clone();
         let Ok(examined) = tokio::task::spawn_blocking(move || examining.examine()).await else { continue };
         match examined {
-            Examined::Whole => drop(apply.try_send(ApplyTask::RecordsRepaired)),
+            Examined::Whole => {
+                if looked.is_none() {
+                    tracing::warn!(
+                        reason,
+                        "a data file is damaged, but all records in use can be read: they move to a new file; look at \
+                         this member's disk"
+                    );
+                }
+                drop(apply.try_send(ApplyTask::RecordsRepaired));
+            }
+            // A member without others has no one to ask.
+            _ if !reader.awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),
             Examined::Wanted(records) => {
                 if looked.is_none() {
                     tracing::error!(

@@ -24,6 +24,7 @@ use quorate_store::apply::outcome::Outcome;
 use quorate_store::error::DiskError;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::store::Store;
+use quorate_store::store::record_repair::Examined;
 use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
@@ -225,7 +226,11 @@ impl<W> ApplyLoop<W> {
         } else if let Some(reason) = reader.corrupt_reason()
             && !self.has_others()
         {
-            self.found_broken(reason);
+            // A member without others can still do without a file whose records in use are all readable.
+            match reader.examine() {
+                Examined::Whole => self.store.renew(),
+                Examined::Wanted(_) | Examined::TooMany => self.found_broken(reason),
+            }
         }
     }
 

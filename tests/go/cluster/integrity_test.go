@@ -345,6 +345,57 @@ func TestARottenRecordOfALoneMemberIsReported(t *testing.T) {
 	}
 }
 
+// A member alone needs nobody if all the records that it still uses can be read.
+func TestALoneMemberReplacesAFileWhoseDamageTouchesNoKey(t *testing.T) {
+	needsQuorate(t)
+	t.Run("found at the start", func(t *testing.T) { replaceFileAlone(t, true) })
+	t.Run("found by a snapshot", func(t *testing.T) { replaceFileAlone(t, false) })
+}
+
+func replaceFileAlone(t *testing.T, checksAtStart bool) {
+	c := StartCluster(t, Programs(t).Server, 1, fmt.Sprint("--feature-gates=InitialCorruptCheck=", checksAtStart))
+	s := c.Members[0]
+	client := Client(t, s)
+	put := func(key, value string) int64 {
+		reply, err := client.Put(within(t), key, value)
+		Must(t, err)
+		return reply.Header.Revision
+	}
+
+	// The first file is filled with values that stay, and that do not shrink.
+	put("rot/00008", rotValue(7))
+	noise := make([]byte, 1<<20)
+	for number := range 18 {
+		rand.NewChaCha8([32]byte{byte(number)}).Read(noise)
+		put(fmt.Sprint("noise/", number), string(noise))
+	}
+	_, err := client.Compact(within(t), put("rot/00008", rotValue(8)), clientv3.WithCompactPhysical())
+	Must(t, err)
+	s.Signal(syscall.SIGTERM)
+	s.AwaitExit(ReadyLimit)
+
+	flip(t, s, 7)
+	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
+	Must(t, err)
+	c.Start(s)
+	c.AwaitReady()
+	if !checksAtStart {
+		// The snapshot reads the whole file. Whether it succeeds does not matter here.
+		if stream, err := Client(t, s).SnapshotWithVersion(within(t)); err == nil {
+			io.Copy(io.Discard, stream.Snapshot)
+			stream.Snapshot.Close()
+		}
+	}
+
+	Eventually(t, ReadyLimit, "the removal of the damaged file", func() error {
+		if _, err := os.Stat(paths[0]); err == nil {
+			return errors.New("it is still there")
+		}
+		return read(t, s, 8)
+	})
+	Must(t, noAlarms(t, s))
+}
+
 // fill writes until the quota refuses, and answers how often it could.
 func fill(t *testing.T, client *clientv3.Client) int {
 	t.Helper()
