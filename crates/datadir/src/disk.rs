@@ -351,9 +351,6 @@ impl DiskFile for RealFile {
     fn forget_cached(&self) {
         page_cache::forget(self.file());
     }
-    fn is_removed(&self) -> bool {
-        self.file().metadata().is_ok_and(|metadata| metadata.nlink() == 0)
-    }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;
         if data.len() >= SENT_ON_BYTES_MIN && self.durability == Durability::Synced {

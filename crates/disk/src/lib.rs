@@ -62,10 +62,6 @@ pub trait DiskFile: Send + Sync {
     /// Lets the next reads come from the disk itself, as far as the system can. After a write-back that failed, Linux goes on reading
     /// from memory what the disk never got, and writes to the same place may get lost, too.
     fn forget_cached(&self) {}
-    /// Returns whether the file is known to have no name any more, so that closing it loses its contents.
-    fn is_removed(&self) -> bool {
-        false
-    }
     /// Writes all of `data` at `offset`, growing the file where needed.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written so far durable (data and length).

@@ -56,7 +56,10 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
                          this member's disk"
                     );
                 }
-                drop(apply.try_send(ApplyTask::RecordsRepaired));
+                // The store now counts as whole, so no later look would send this again.
+                while apply.try_send(ApplyTask::RecordsRepaired).is_err() {
+                    beat::next(LOOK_INTERVAL).await;
+                }
             }
             // A member without others has no one to ask.
             _ if !reader.awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),

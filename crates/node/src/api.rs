@@ -184,6 +184,8 @@ pub enum Input {
     /// member's store replaces it (see [`crate::apply`]). Exception: in a cluster of one member, the store stays in
     /// use.
     StoreBroken,
+    /// A broken store that stayed in use can read all of its records again.
+    StoreWhole,
     /// The current list of broken records (those with a wrong checksum), which the node should fetch from other
     /// members. An empty list means that none needs repair. The driver reports the list again after each
     /// [`Effect::RepairRecords`].

@@ -164,6 +164,8 @@ pub struct ApplyLoop<W> {
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
+    /// Whether the node was told that the store is broken, although the store stays in use.
+    is_broken_in_use: bool,
     /// Tasks that arrived while `is_stalled` was set, and have not run yet.
     postponed: VecDeque<Task<W>>,
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
@@ -182,6 +184,7 @@ impl<W> ApplyLoop<W> {
             reached: None,
             doubt: None,
             is_stalled: false,
+            is_broken_in_use: false,
             postponed: VecDeque::new(),
             held: None,
             news: Vec::new(),
@@ -372,6 +375,7 @@ impl<W> ApplyLoop<W> {
         if self.has_others() {
             return self.quarantine(reason);
         }
+        self.is_broken_in_use = true;
         self.news.push(News::BrokenAlone(reason));
         self.notify_node(Input::StoreBroken);
     }
@@ -415,6 +419,9 @@ impl<W> ApplyLoop<W> {
     /// the returned step resumes that entry.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
+        if std::mem::take(&mut self.is_broken_in_use) {
+            self.notify_node(Input::StoreWhole);
+        }
         self.store.renew();
         std::mem::take(&mut self.is_stalled).then_some(Step::Apply)
     }

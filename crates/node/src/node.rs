@@ -303,6 +303,7 @@ impl Node {
                 }
             }
             Input::StoreBroken => self.store_broken(now_ms),
+            Input::StoreWhole => self.store_whole(),
             Input::RecordsWanted(names) => self.records_wanted(names),
             Input::OwnAlarm { stands } => self.own_alarm(stands),
             Input::DigestAsked { index, digest } => self.report_digest(now_ms, index, digest),

@@ -685,10 +685,6 @@ impl DiskFile for MemoryFile {
         })
     }
 
-    fn is_removed(&self) -> bool {
-        self.with(|state| Ok(!state.names.values().any(|&named| named == self.inode))).unwrap_or(false)
-    }
-
     fn forget_cached(&self) {
         // A handle of a process that ended reads nothing more.
         let _ = self.with(|state| {

@@ -343,6 +343,17 @@ func TestARottenRecordOfALoneMemberIsReported(t *testing.T) {
 	if _, err := Client(t, s).Put(within(t), "more", "x"); err != nil {
 		t.Fatalf("nothing is written: %v", err)
 	}
+
+	// When the record is no longer needed, a member that wants to join ends the alarm, and so can get the data.
+	client := Client(t, s)
+	reply, err := client.Put(within(t), "rot/00007", rotValue(7))
+	Must(t, err)
+	_, err = client.Compact(within(t), reply.Header.Revision, clientv3.WithCompactPhysical())
+	Must(t, err)
+	_, err = client.MemberAddAsLearner(within(t), []string{NewServer(t, Programs(t).Server, "m1").PeerURL})
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+	Must(t, read(t, s, 7))
 }
 
 // A member alone needs nobody if all the records that it still uses can be read.

@@ -82,6 +82,13 @@ impl Node {
         }
     }
 
+    /// Marks the store as intact, so that the next tick clears the alarm.
+    pub(super) fn store_whole(&mut self) {
+        self.integrity.is_broken = false;
+        self.integrity.is_given_up = false;
+        self.integrity.alarm_tick = self.ticks;
+    }
+
     /// Records whether the applied state has a CORRUPT alarm for this member.
     pub(super) fn own_alarm(&mut self, stands: bool) {
         if std::mem::replace(&mut self.integrity.is_alarmed, stands) != stands {
@@ -246,9 +253,7 @@ impl Node {
     /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the
     /// snapshot to replace its broken store, and `false` for an ordinary Raft snapshot.
     pub(super) fn store_replaced(&mut self, index: u64) -> bool {
-        self.integrity.is_broken = false;
-        self.integrity.is_given_up = false;
-        self.integrity.alarm_tick = self.ticks;
+        self.store_whole();
         self.integrity.installing.take_if(|point| point.index == index).is_some()
     }
 }

@@ -47,9 +47,11 @@ impl Scrub {
     fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // Errors can be ignored here. If a damaged record prevents the repair, `repair_derived_parts` has already
-            // marked the segment as possibly damaged. If an I/O call failed, the next scrub tries again.
-            let _ = view.segment(id).map(repair_derived_parts);
+            // Errors can be ignored here. A segment that is missing, or has a damaged record, is already marked as
+            // possibly damaged, which leads to its repair. If an I/O call failed, the next scrub tries again.
+            if let Some(segment) = view.segment(id) {
+                let _ = segment.check_presence(&*self.core.disk).and_then(|()| repair_derived_parts(segment));
+            }
         }
     }
 

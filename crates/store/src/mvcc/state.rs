@@ -16,6 +16,7 @@ use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::storage::damage::Damage;
+use crate::storage::disk::Disk;
 use crate::storage::key_index::{KeyIndex, Version, Versions};
 use crate::storage::revlog::SegmentSet;
 use crate::v2;
@@ -113,6 +114,8 @@ pub(crate) struct State {
 
 /// Data that the writer shares with all readers: the locked state, and values that can be read without that lock.
 pub(crate) struct Core {
+    /// The disk that holds the store's files. Only the writer changes which files there are.
+    pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: RwLock<State>,
     pub(crate) applied_index: AtomicU64,
     pub(crate) revision: AtomicI64,

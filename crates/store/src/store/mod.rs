@@ -190,6 +190,7 @@ impl Store {
         let revision = state.revision;
         let compact_revision = state.compact_revision;
         let core = Arc::new(Core {
+            disk: disk.clone(),
             applied_index: AtomicU64::new(state.applied_index),
             revision: AtomicI64::new(revision),
             feature_level: AtomicU32::new(state.feature_level.0),

@@ -131,7 +131,11 @@ impl StoreReader {
         if !self.core.corrupt.load(Acquire) {
             let state = self.core.state.read();
             let suspect = state.view.suspects().next()?;
-            self.core.broken(&DiskError::corrupt(suspect.path(), 0, "a part of this file could not be read"));
+            self.core.broken(&DiskError::corrupt(
+                suspect.path(),
+                0,
+                "this file is gone, or a part of it could not be read",
+            ));
         }
         self.corrupt_reason()
     }

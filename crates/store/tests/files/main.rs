@@ -186,7 +186,7 @@ fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
         assert!(damaged.scrub() && damaged.disk.contents(&path) == sound.disk.contents(&path), "{path}");
 
         let mut robbed = sound.copy().unwrap();
-        robbed.disk.remove(&path).unwrap();
+        robbed.disk.rename(&path, "elsewhere").unwrap();
         robbed.scrub();
         assert!(robbed.store.reader().doubt().is_some_and(|reason| reason.contains(&path)));
         assert_eq!(robbed.store.reader().examine(), Examined::Whole);

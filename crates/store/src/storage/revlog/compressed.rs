@@ -189,10 +189,6 @@ impl DiskFile for CompressedFile {
         self.file.sync()
     }
 
-    fn is_removed(&self) -> bool {
-        self.file.is_removed()
-    }
-
     fn set_len(&self, _length: u64) -> io::Result<()> {
         Err(io::Error::other("a compressed segment cannot be cut"))
     }

@@ -67,12 +67,13 @@ impl RevLog {
         // A rewrite or a snapshot may have replaced the segment in the meantime.
         let is_in_use = self.sealed.iter().any(|sealed| Arc::ptr_eq(sealed, &segment)) && !self.has_failed();
         let outcome = match copy {
-            Ok(Some(copy)) if is_in_use => match segment.use_compressed(&*self.disk, &path, copy) {
+            Ok(Some(copy)) if is_in_use => match self.disk.rename(&path, segment.path()) {
                 Ok(()) => {
+                    segment.use_compressed(copy);
                     self.measure();
                     return Ok(());
                 }
-                Err(error) => Err(error),
+                Err(error) => Err(DiskError::io(&path, error)),
             },
             Err(error) if is_in_use => Err(error),
             _ => Ok(()),

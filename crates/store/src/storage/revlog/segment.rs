@@ -56,8 +56,6 @@ pub(crate) struct Segment {
     condition: Condition,
     /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
-    /// Whether a compressed copy has taken the plain file's name, or is about to.
-    has_copy: AtomicBool,
 }
 
 /// The file of a segment. Both forms read as the same bytes.
@@ -120,7 +118,6 @@ impl Segment {
             state,
             condition: Condition::default(),
             is_deleted,
-            has_copy: AtomicBool::new(false),
         })
     }
 
@@ -216,15 +213,10 @@ impl Segment {
         }
     }
 
-    /// Gives the file's name to the compressed copy at `path`, and reads from that copy from now on. Reads in progress
-    /// finish with the plain file.
-    pub(super) fn use_compressed(&self, disk: &dyn Disk, path: &str, copy: CompressedFile) -> Result<(), DiskError> {
-        self.has_copy.store(true, Ordering::Release);
-        disk.rename(path, &self.path).map_err(|error| DiskError::io(path, error))?;
-
+    /// Reads from a compressed copy from now on. Reads in progress finish with the plain file.
+    pub(super) fn use_compressed(&self, copy: CompressedFile) {
         let plain = mem::replace(&mut *self.file.write(), File::Compressed(Arc::new(copy)));
         drop(plain);
-        Ok(())
     }
 
     /// Returns by how much the file is smaller than the segment.
@@ -481,17 +473,13 @@ impl Segment {
         if self.is_durable() { self.sync() } else { Ok(()) }
     }
 
-    /// Returns an error if someone else has removed the file. It can still be read, until the member stops.
-    pub(super) fn check_presence(&self) -> Result<(), DiskError> {
-        // The plain file also loses its name to its compressed copy, and is in use for a moment after that.
-        let is_lost = match self.compressed() {
-            Some(file) => file.is_removed(),
-            None => self.file().is_removed() && !self.has_copy.load(Ordering::Acquire),
-        };
-        if is_lost {
-            return Err(self.corrupt(0, "the file was removed while it was in use"));
+    /// Returns an error if the file was deleted or moved away. It can still be read, but only until the member stops.
+    pub(crate) fn check_presence(&self, disk: &dyn Disk) -> Result<(), DiskError> {
+        match disk.open(&self.path) {
+            Ok(_) => Ok(()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(self.corrupt(0, "the file is not there")),
+            Err(error) => Err(self.io(error)),
         }
-        Ok(())
     }
 
     fn set_sealed(&self, length: u64) {
