@@ -40,6 +40,8 @@ pub struct Plan<'a> {
     pub position: Option<(u64, u64)>,
     /// Added to the newest revision; everything before is then compacted. 0: nothing.
     pub revision_bump: u64,
+    /// Whether the CORRUPT alarms of the old cluster end, because only what can be read was taken.
+    pub ends_damage: bool,
 }
 
 /// What was made.
@@ -192,6 +194,11 @@ fn make<'a>(
             is_too_large = checkpoint.revision.checked_add(bump).is_none();
             checkpoint.revision = checkpoint.revision.saturating_add(bump);
             checkpoint.compact_revision = checkpoint.revision;
+        }
+        if plan.ends_damage {
+            for alarms in [&mut checkpoint.alarms, &mut checkpoint.own_alarms] {
+                alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
+            }
         }
         keep_remaining_times(checkpoint, &leases);
         adopt_space_alarms(checkpoint);

@@ -125,7 +125,7 @@ pub fn import(
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);
-        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), position: None, revision_bump }))
+        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), revision_bump, ..Plan::default() }))
     })?;
     Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
 }

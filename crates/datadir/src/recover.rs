@@ -12,7 +12,7 @@ use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, ensure};
 use quorate_etcd_files::wal::WalEntry;
 use quorate_node::wal::{Identity, Recovered, Wal};
-use quorate_proto::etcdserverpb::{AlarmType, Member};
+use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
 use quorate_store::storage::disk::Disk;
@@ -265,14 +265,11 @@ impl Survivor {
         });
         // Our own entries are refused by the same rules as when they were new.
         let denied = std::cell::Cell::default();
-        let plan = Plan { on_top: replay(replayed.collect(), &denied), position: None, revision_bump };
+        let plan =
+            Plan { on_top: replay(replayed.collect(), &denied), position: None, revision_bump, ends_damage: true };
         build(folders, cluster, |seed| {
             self.source.copy(seed, progress)?;
             let mut old = self.checkpoint.clone();
-            // What it warned of is dealt with.
-            for alarms in [&mut old.alarms, &mut old.own_alarms] {
-                alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
-            }
             // The old member may have renewed a lease since its first checkpoint.
             old.leases.iter_mut().for_each(|lease| lease.remaining_s = 0);
             // A log begins behind an entry: 0 would be a member that never ran.

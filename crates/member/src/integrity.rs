@@ -9,6 +9,7 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use quorate_net::beat;
 use quorate_node::api::Input;
+use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::reader::StoreReader;
@@ -21,6 +22,9 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// While records are wanted, what is broken is looked at again after this: compaction may have forgotten some.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
+/// A lone member whose records are broken examines them again after this: they may be overwritten and compacted by then, and
+/// other files may have been damaged.
+const LOOK_AGAIN_ALONE: Duration = Duration::from_secs(10);
 /// One step of a scrub.
 const STEP_BYTES: u64 = 1 << 20;
 /// Between two passes, and before the first one: a start has better to do.
@@ -38,11 +42,12 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
             (told, looked) = (false, None);
             continue;
         };
-        if reader.is_quarantined() || (told && !reader.awaits_repair()) {
+        if reader.is_quarantined() {
             told = told || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
             continue;
         }
-        if looked.is_some_and(|at| at.elapsed() < LOOK_AGAIN) {
+        let pause = if told && !reader.awaits_repair() { LOOK_AGAIN_ALONE } else { LOOK_AGAIN };
+        if looked.is_some_and(|at| at.elapsed() < pause) {
             continue;
         }
         let examining = reader.clone();
@@ -85,6 +90,11 @@ pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
         if reader.corrupt_reason().is_some() {
+            // A pass would end at the known damage, which may last. A file that is gone must be noticed all the same.
+            if !reader.is_quarantined() {
+                let mut scrub = reader.scrub();
+                let _ = tokio::task::spawn_blocking(move || scrub.check_files(usize::MAX)).await;
+            }
             continue;
         }
         let started = Instant::now();
@@ -123,7 +133,13 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
     }
 }
 
-/// Reads every record before clients are served (`InitialCorruptCheck`). The store notes broken ones for repair.
+/// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and would
+/// clear the alarm unless it reads them all.
+pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
+    reader.members().len() == 1 && reader.own_alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32)
+}
+
+/// Reads every record before clients are served. The store notes broken ones for repair.
 pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
     let mut scrub = reader.scrub();
@@ -134,5 +150,5 @@ pub(crate) fn check_at_start(reader: &StoreReader) {
             Err(_) => break,
         }
     }
-    tracing::error!("found a broken record before anybody was served (--feature-gates=InitialCorruptCheck=true)");
+    tracing::error!("found a broken record before anybody was served");
 }

@@ -375,9 +375,13 @@ impl<W> ApplyLoop<W> {
         if self.has_others() {
             return self.quarantine(reason);
         }
-        self.is_broken_in_use = true;
-        self.news.push(News::BrokenAlone(reason));
-        self.notify_node(Input::StoreBroken);
+
+        // Other damaged files may still be readable, and can be rewritten.
+        self.store.renew();
+        if !std::mem::replace(&mut self.is_broken_in_use, true) {
+            self.news.push(News::BrokenAlone(reason));
+            self.notify_node(Input::StoreBroken);
+        }
     }
 
     fn quarantine(&mut self, reason: String) {

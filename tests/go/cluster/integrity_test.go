@@ -8,6 +8,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -344,16 +345,81 @@ func TestARottenRecordOfALoneMemberIsReported(t *testing.T) {
 		t.Fatalf("nothing is written: %v", err)
 	}
 
-	// When the record is no longer needed, a member that wants to join ends the alarm, and so can get the data.
+	// A new member could get no data.
 	client := Client(t, s)
+	if _, err := client.MemberAddAsLearner(within(t), []string{NewServer(t, Programs(t).Server, "m1").PeerURL}); !errors.Is(err, rpctypes.ErrCorrupt) {
+		t.Fatalf("a learner is added with %v", err)
+	}
+
+	// The alarm ends when the record is no longer needed.
 	reply, err := client.Put(within(t), "rot/00007", rotValue(7))
 	Must(t, err)
 	_, err = client.Compact(within(t), reply.Header.Revision, clientv3.WithCompactPhysical())
 	Must(t, err)
-	_, err = client.MemberAddAsLearner(within(t), []string{NewServer(t, Programs(t).Server, "m1").PeerURL})
-	Must(t, err)
 	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
 	Must(t, read(t, s, 7))
+}
+
+// sealFile fills the newest data file with values that do not shrink.
+func sealFile(t *testing.T, client *clientv3.Client) {
+	noise := make([]byte, 1<<20)
+	for number := range 18 {
+		rand.NewChaCha8([32]byte{byte(number)}).Read(noise)
+		_, err := client.Put(within(t), fmt.Sprint("noise/", number), string(noise))
+		Must(t, err)
+	}
+}
+
+func TestTheAlarmOfALoneMemberOutlivesARestartButNotARecovery(t *testing.T) {
+	needsQuorate(t)
+	s := Single(t, Programs(t).Server)
+	client := Client(t, s)
+	_, err := client.Put(within(t), "rot/00007", rotValue(7))
+	Must(t, err)
+	sealFile(t, client)
+	s.Signal(syscall.SIGTERM)
+	s.AwaitExit(ReadyLimit)
+	flip(t, s, 7)
+	s.Start("", "new")
+	s.AwaitReady()
+	if read(t, s, 7) == nil {
+		t.Fatal("a broken record is served")
+	}
+	s.AwaitLog("alarm raised")
+
+	// After a kill the alarm is only in the log, and a recovery applies it again.
+	s.Kill()
+	saved := NewServer(t, Programs(t).Server, "saved")
+	said, err := exec.Command(Programs(t).Utility, "recover", s.DataDir, "--data-dir", saved.DataDir, "--name", saved.Name,
+		"--initial-advertise-peer-urls", saved.PeerURL, "--yes").CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, said)
+	}
+	saved.Start("", "new")
+	saved.AwaitReady()
+	Must(t, noAlarms(t, saved))
+
+	// After a clean stop the alarm is in the checkpoint, and the start looks for its cause.
+	s.Start("", "new")
+	Eventually(t, ReadyLimit, "the second finding", func() error {
+		if strings.Count(s.LogText(), "this is the only member") < 2 {
+			return fmt.Errorf("not logged after a read with %v", read(t, s, 7))
+		}
+		return nil
+	})
+	// The member may have cleared the old alarm before it found the record again. This write comes after that.
+	_, err = Client(t, s).Put(within(t), "more", "x")
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the alarm", func() error {
+		if found, err := alarms(t, s); len(found) == 0 {
+			return fmt.Errorf("no alarm: %v", err)
+		}
+		return nil
+	})
+	s.Signal(syscall.SIGTERM)
+	s.AwaitExit(ReadyLimit)
+	s.Start("", "new")
+	s.AwaitLog("found a broken record before anybody was served")
 }
 
 // A member alone needs nobody if all the records that it still uses can be read.
@@ -373,13 +439,8 @@ func replaceFileAlone(t *testing.T, checksAtStart bool) {
 		return reply.Header.Revision
 	}
 
-	// The first file is filled with values that stay, and that do not shrink.
 	put("rot/00008", rotValue(7))
-	noise := make([]byte, 1<<20)
-	for number := range 18 {
-		rand.NewChaCha8([32]byte{byte(number)}).Read(noise)
-		put(fmt.Sprint("noise/", number), string(noise))
-	}
+	sealFile(t, client)
 	_, err := client.Compact(within(t), put("rot/00008", rotValue(8)), clientv3.WithCompactPhysical())
 	Must(t, err)
 	s.Signal(syscall.SIGTERM)

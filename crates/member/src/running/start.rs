@@ -92,7 +92,7 @@ impl RunningMember {
             .build()
             .context("cannot start the node's runtime")?;
         let peers = wiring.transport(dialer, node_runtime.handle().clone());
-        if config.initial_check {
+        if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
 

@@ -97,6 +97,7 @@ pub(crate) async fn add(
     };
     let replaces = if let Standing::Replaces(voter) = standing { voter } else { 0 };
     if call.gate().settings.strict_reconfig {
+        Quorum(call).has_source(member.id)?;
         match replaces {
             0 => Quorum(call).may_add(&member)?,
             voter => Quorum(call).may_replace(voter)?,
@@ -245,14 +246,28 @@ impl Quorum<'_> {
         Ok(())
     }
 
+    /// Returns whether the member has raised CORRUPT for itself.
+    fn is_corrupt(&self, id: u64) -> bool {
+        let alarms = self.0.reader().own_alarms();
+        alarms.iter().any(|alarm| alarm.member_id == id && alarm.alarm == AlarmType::Corrupt as i32)
+    }
+
+    /// A new member needs one with intact data. Otherwise both would wait for a repair from each other.
+    fn has_source(&self, id: u64) -> Result<(), Status> {
+        if self.0.reader().members().iter().all(|member| self.is_corrupt(member.id)) {
+            let reason = "no member has intact data to send: use `quorate utl recover`, or restore a backup";
+            self.log_refusal("member add", id, "not enough healthy members", reason);
+            return Err(Error::Corrupt.into());
+        }
+        Ok(())
+    }
+
     /// The cluster without the member must not lose its quorum.
     fn may_remove(&self, id: u64) -> Result<(), Status> {
         let members = self.0.reader().members();
-        let alarms = self.0.reader().own_alarms();
-        let is_corrupt =
-            |id: u64| alarms.iter().any(|alarm| alarm.member_id == id && alarm.alarm == AlarmType::Corrupt as i32);
         let mut others = members.iter().filter(|member| member.id != id).peekable();
-        if others.peek().is_some() && others.all(|other| is_corrupt(other.id)) {
+        let may_have_data = count_started(members.iter().filter(|member| member.id == id)) > 0;
+        if may_have_data && others.peek().is_some() && others.all(|other| self.is_corrupt(other.id)) {
             let reason =
                 "it is the only member whose data is right: wait until the others have repaired theirs from it";
             self.log_refusal("member remove", id, "not enough healthy members", reason);

@@ -44,13 +44,13 @@ impl Scrub {
     ///
     /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
     /// saved key index reads no footers.
-    fn check_files(&mut self, count: usize) {
+    pub fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
             // Errors can be ignored here. A segment that is missing, or has a damaged record, is already marked as
             // possibly damaged, which leads to its repair. If an I/O call failed, the next scrub tries again.
             if let Some(segment) = view.segment(id) {
-                let _ = segment.check_presence(&*self.core.disk).and_then(|()| repair_derived_parts(segment));
+                let _ = repair_derived_parts(segment).and(segment.check_presence(&*self.core.disk));
             }
         }
     }

@@ -196,6 +196,36 @@ fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
     }
 }
 
+#[test]
+fn a_scrub_notices_that_writes_no_longer_reach_the_named_file() {
+    let log: Vec<Operation> = (0..20).map(|number| put(format!("key/{number}"), "value", 0)).collect();
+    let path = "store/00000001/0000000000000001.seg";
+    let mut member = Member::with(&log[..10], 16 << 10);
+    let contents = member.disk.contents(path).unwrap();
+    member.disk.remove(path).unwrap();
+    member.disk.create(path).unwrap().write_at(&contents, 0).unwrap();
+    member.follow(&log).unwrap();
+    member.store.checkpoint().unwrap();
+
+    member.scrub();
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.store.renew();
+    member.maintain().unwrap();
+    member.copy().unwrap().assert_same(&Member::with(&log, 16 << 10), "replaced");
+}
+
+#[test]
+fn a_scrub_restores_a_footer_that_was_cut_off() {
+    let log: Vec<Operation> = (0..300).map(|number| put(format!("key/{number}"), "value", 0)).collect();
+    let path = "store/00000001/0000000000000001.seg";
+    let member = Member::with(&log, 4 << 10);
+    let contents = member.disk.contents(path).unwrap();
+    member.disk.open(path).unwrap().set_len(contents.len() as u64 - 20).unwrap();
+
+    assert!(member.scrub() && member.store.reader().doubt().is_none());
+    assert!(member.disk.contents(path) == Some(contents));
+}
+
 /// Does all background work, in the order of the apply thread.
 fn settle(member: &mut Member) {
     loop {

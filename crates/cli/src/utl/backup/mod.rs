@@ -103,7 +103,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
                 Ok(())
             };
             let position = Some((cluster.members.len() as u64, 1));
-            Ok((checkpoint, FolderPlan { on_top: Some(Box::new(on_top)), position, revision_bump }))
+            Ok((checkpoint, FolderPlan { on_top: Some(Box::new(on_top)), position, revision_bump, ends_damage: false }))
         })?;
         Ok((built, reached.get()))
     })?;

@@ -179,6 +179,7 @@ pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef)
 /// Writes the parts of a segment's file again that are broken and follow from the rest: the header, the footer,
 /// and the two directories of a compressed file.
 pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskError> {
+    segment.restore_length()?;
     let reference = segment.reference();
     if reference.sealed && read_footer(segment)?.is_none() {
         rebuild_footer(segment, &reference)?;
