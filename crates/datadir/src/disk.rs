@@ -351,6 +351,9 @@ impl DiskFile for RealFile {
     fn forget_cached(&self) {
         page_cache::forget(self.file());
     }
+    fn identity(&self) -> Option<(u64, u64)> {
+        self.file().metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
+    }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;
         if data.len() >= SENT_ON_BYTES_MIN && self.durability == Durability::Synced {

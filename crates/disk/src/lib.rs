@@ -62,6 +62,10 @@ pub trait DiskFile: Send + Sync {
     /// Lets the next reads come from the disk itself, as far as the system can. After a write-back that failed, Linux goes on reading
     /// from memory what the disk never got, and writes to the same place may get lost, too.
     fn forget_cached(&self) {}
+    /// Returns the numbers of the device and the inode, if known. They tell whether two handles are of the same file.
+    fn identity(&self) -> Option<(u64, u64)> {
+        None
+    }
     /// Writes all of `data` at `offset`, growing the file where needed.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written so far durable (data and length).

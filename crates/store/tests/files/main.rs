@@ -205,7 +205,6 @@ fn a_scrub_notices_that_writes_no_longer_reach_the_named_file() {
     member.disk.remove(path).unwrap();
     member.disk.create(path).unwrap().write_at(&contents, 0).unwrap();
     member.follow(&log).unwrap();
-    member.store.checkpoint().unwrap();
 
     member.scrub();
     assert_eq!(member.store.reader().examine(), Examined::Whole);

@@ -189,6 +189,10 @@ impl DiskFile for CompressedFile {
         self.file.sync()
     }
 
+    fn identity(&self) -> Option<(u64, u64)> {
+        self.file.identity()
+    }
+
     fn set_len(&self, _length: u64) -> io::Result<()> {
         Err(io::Error::other("a compressed segment cannot be cut"))
     }

@@ -473,24 +473,25 @@ impl Segment {
         if self.is_durable() { self.sync() } else { Ok(()) }
     }
 
-    /// Returns an error if the file was deleted or moved away, or if an earlier copy of it has taken its name. The open
-    /// file can still be read, but only until the member stops.
+    /// Returns an error if the file was deleted or moved away, or if another file has taken its name. The open file can
+    /// still be read, but only until the member stops.
     pub(crate) fn check_presence(&self, disk: &dyn Disk) -> Result<(), DiskError> {
-        let written = self.written();
+        let is_plain = self.compressed().is_none();
+        let own = self.file().identity();
         let named = match disk.open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.corrupt(0, "the file is gone")),
             opened => opened.map_err(|error| self.io(error))?,
         };
-
-        // Only a compressed file may be shorter than its segment. It takes the name a moment before it is in use.
-        let length = named.len().map_err(|error| self.io(error))?;
-        let header = read_unless_lost(&*named, 0, HEADER_BYTES as usize).map_err(|error| self.io(error))?;
-        let has_compressed_header =
-            header.is_some_and(|header| header == encode_header_of(self.id, COMPRESSED_VERSION));
-        if length < written && !has_compressed_header && self.compressed().is_none() {
-            return Err(self.corrupt(length, "the end of the file, which lacks bytes that were written"));
+        if named.identity() == own {
+            return Ok(());
         }
-        Ok(())
+
+        // The compressed copy of a plain file takes the name a moment before it is in use.
+        let header = read_unless_lost(&*named, 0, HEADER_BYTES as usize).map_err(|error| self.io(error))?;
+        if is_plain && header.is_some_and(|header| header == encode_header_of(self.id, COMPRESSED_VERSION)) {
+            return Ok(());
+        }
+        Err(self.corrupt(0, "another file than the one in use"))
     }
 
     /// Gives a sealed plain file that was cut off its length back. The lost bytes then read as zeros, and are repaired
