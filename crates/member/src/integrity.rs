@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// While records are wanted, what is broken is looked at again after this: compaction may have forgotten some.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A lone member whose records are broken examines them again after this: they may be overwritten and compacted by then, and
+/// A lone member examines its broken records again after this. They may be overwritten and compacted by then, and
 /// other files may have been damaged.
 const LOOK_AGAIN_ALONE: Duration = Duration::from_secs(10);
 /// One step of a scrub.
@@ -133,8 +133,8 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
     }
 }
 
-/// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and would
-/// clear the alarm unless it reads them all.
+/// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and
+/// would clear the alarm unless it reads them all.
 pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
     reader.members().len() == 1 && reader.own_alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32)
 }

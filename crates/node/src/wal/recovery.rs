@@ -378,8 +378,8 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // A new leader overwrote the log from `entry.index` on, and the old entry at that index was in a segment that
-            // has since been removed. All entries replayed so far have higher indexes, so they were overwritten too.
+            // A new leader overwrote the log from `entry.index` on, and the old entry at that index was in a segment
+            // that has since been removed. All entries replayed so far are later ones, so they were overwritten too.
             //
             // A segment is removed only after the store has applied every index in it. So the store does not need
             // `entry` either, and the log can start right after it.
