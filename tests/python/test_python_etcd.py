@@ -110,6 +110,9 @@ def test_waiting(v2):
 
         def watch():
             for event in connect(side).eternal_watch("/w", index=last + 1, recursive=True):
+                # Both servers hide this key from a wait that has begun, and show it to one that begins after the write.
+                if event.key == "/w/_hidden":
+                    continue
                 kept = shown(event)
                 # Without the server's index: it is of the moment at which each wait began, before or after the write.
                 seen.append((*kept[:7], *kept[8:]))
@@ -121,13 +124,14 @@ def test_waiting(v2):
         client.write("/w/a", "1")
         client.write("/w/a", "2", ttl=1)
         eventually("the end of a time to live", lambda: "/w/a" not in client)
-        client.write("/w/_hidden", "x")
+        hidden = client.write("/w/_hidden", "x").modifiedIndex
         client.write("/w/d", None, dir=True)
         client.delete("/w/d", dir=True)
         client.write("/w/stop", "stop")
         watcher.join(CALL_LIMIT)
         assert not watcher.is_alive(), seen
         side.note("events", seen)
+        asked(side, "a hidden key in the history", lambda: client.watch("/w", index=hidden, recursive=True))
         started = time.monotonic()
         asked(side, "a watch that times out", lambda: client.watch("/w/none", timeout=1))
         assert time.monotonic() - started < CALL_LIMIT
