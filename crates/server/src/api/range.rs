@@ -46,7 +46,7 @@ trait Records: Send + 'static {
     fn held_bytes(&self) -> usize;
     /// See [`RangeItems::next_encoded`].
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error>;
-    /// See [`RangeItems::awaits_repair`].
+    /// After `next_encoded` has failed on a broken record, returns whether another member may be able to repair it.
     fn awaits_repair(&self) -> bool;
 }
 

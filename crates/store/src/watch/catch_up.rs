@@ -323,8 +323,8 @@ impl Registry {
         self.stage_of(near.address) == Some(near.stage())
     }
 
-    /// Queues an event for a watcher, provided that the watcher is at `stage`. If there is no room, the watcher is
-    /// parked: it waits until its stream takes from the queue.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. If the queue is full or the hub has
+    /// reached its limit of work, the watcher is parked: it waits until its stream takes from the queue.
     fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);

@@ -22,7 +22,7 @@ pub(super) const RECORDS_MAX: usize = 4_096;
 pub(super) struct Piece {
     /// The changes, in order.
     pub(super) events: Vec<Arc<EventRecord>>,
-    /// The revision at which the next read must start. `events` is complete for the requested revisions below it.
+    /// The revision at which the next read must start. `events` holds all requested changes up to `next - 1`.
     pub(super) next: i64,
 }
 

@@ -200,7 +200,7 @@ fn visit_all(link: &Link, each: &mut dyn FnMut(Address)) {
     }
 }
 
-/// The properties of a subtree, computed from its entries.
+/// What `check` computes for a subtree from its entries, to compare it with what the tree has cached.
 #[cfg(test)]
 #[derive(Default)]
 struct Checked {
