@@ -1,7 +1,9 @@
 """The published client `python-etcd`, which speaks v2: the same cases against etcd 3.4 and Quorate."""
 
+import json
 import threading
 import time
+import urllib.request
 
 import etcd
 import etcd.auth
@@ -132,6 +134,11 @@ def test_waiting(v2):
         assert not watcher.is_alive(), seen
         side.note("events", seen)
         asked(side, "a hidden key in the history", lambda: client.watch("/w", index=hidden, recursive=True))
+        # The headers of the answer arrive when the wait has begun.
+        with urllib.request.urlopen(f"{client.base_uri}/v2/keys/w?wait=true&recursive=true", timeout=CALL_LIMIT) as wait:
+            client.write("/w/_hidden", "y")
+            client.write("/w/shown", "z")
+            assert json.load(wait)["node"]["key"] == "/w/shown"
         started = time.monotonic()
         asked(side, "a watch that times out", lambda: client.watch("/w/none", timeout=1))
         assert time.monotonic() - started < CALL_LIMIT
