@@ -171,6 +171,14 @@ fn a_read_that_fails_during_a_start_is_not_taken_for_damage() {
 }
 
 #[test]
+fn a_store_is_not_called_whole_while_its_reads_fail() {
+    let member = Member::with(&history(1, 60, 2_000), 16 << 10);
+    member.disk.halt_after_reads(0);
+    assert!(member.keys_at(0).is_err());
+    assert!(matches!(member.store.reader().examine(), Examined::Wanted(_)));
+}
+
+#[test]
 fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
     let mut random = SeededRandom::new(4);
     let value = |number| if number < 40 { text(&mut random, 1_000) } else { noise(&mut random, 1_000) };

@@ -375,7 +375,11 @@ impl Segment {
                 Err(error) if is_bad_block(&error) => {
                     return Err(self.corrupt(position, format!("a block that the disk cannot read ({error})")));
                 }
-                Err(error) => return Err(self.io(error)),
+                // The store counts as whole again only after the records of all suspect segments were read back.
+                Err(error) => {
+                    self.condition.suspect();
+                    return Err(self.io(error));
+                }
             }
         }
         Ok(())
