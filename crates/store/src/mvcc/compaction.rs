@@ -20,8 +20,8 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// Bytes that a compaction step charges against its `bytes_max` for pruning one key.
 const KEY_COST_BYTES: usize = 256;
-/// Bytes that a step charges against its `bytes_max` for marking one record as dead (no longer needed on disk). A limit
-/// on keys alone would not bound a step, because one key may have millions of records.
+/// Bytes that a step charges against its `bytes_max` for marking one record as dead, so that a rewrite drops it. A
+/// limit on keys alone would not bound a step, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
 /// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
 /// longer, its oldest compactions skip the hash.

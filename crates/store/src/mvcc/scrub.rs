@@ -50,7 +50,8 @@ impl Scrub {
             // Errors can be ignored here. A segment that is missing, or has a damaged record, is already marked as
             // possibly damaged, which leads to its repair. If an I/O call failed, the next scrub tries again.
             if let Some(segment) = view.segment(id) {
-                let _ = repair_derived_parts(segment).and(segment.check_presence(&*self.core.disk));
+                let _ = repair_derived_parts(segment);
+                let _ = segment.check_presence(&*self.core.disk);
             }
         }
     }

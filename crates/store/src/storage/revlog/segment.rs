@@ -5,6 +5,8 @@
 //! being written, and `buffer` holds the bytes appended after those. Only the log's single writer moves bytes from
 //! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
 
+mod checks;
+
 use super::compressed::CompressedFile;
 use super::condition::Condition;
 use super::contents::{Contents, OTHER_RECORDS};
@@ -456,58 +458,6 @@ impl Segment {
         self.file().write_at(footer, offset.into()).map_err(|error| self.io(error))?;
         self.sync()?;
         self.written.store(u64::from(offset) + footer.len() as u64, Ordering::Release);
-        Ok(())
-    }
-
-    /// Writes the header again if it is broken, and likewise the two directories of a compressed file.
-    pub(super) fn repair_ends(&self) -> Result<(), DiskError> {
-        if let Some(file) = self.compressed() {
-            return file.write_ends(self.id).map_err(|error| self.io(error));
-        }
-
-        let file = self.file();
-        let header = encode_header(self.id);
-        let is_written = self.written() >= HEADER_BYTES.into();
-        if !is_written || read_unless_lost(&*file, 0, header.len()).is_ok_and(|found| found == Some(header.into())) {
-            return Ok(());
-        }
-        file.write_at(&header, 0).map_err(|error| self.io(error))?;
-
-        // While the log's writer still has to sync the file, a second sync could take an error away from it.
-        if self.is_durable() { self.sync() } else { Ok(()) }
-    }
-
-    /// Returns an error if the file was deleted or moved away, or if another file has taken its name. The open file can
-    /// still be read, but only until the member stops.
-    pub(crate) fn check_presence(&self, disk: &dyn Disk) -> Result<(), DiskError> {
-        let is_plain = self.compressed().is_none();
-        let own = self.file().identity();
-        let named = match disk.open(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.corrupt(0, "the file is gone")),
-            opened => opened.map_err(|error| self.io(error))?,
-        };
-        if named.identity() == own {
-            return Ok(());
-        }
-
-        // The compressed copy of a plain file takes the name a moment before it is in use.
-        let header = read_unless_lost(&*named, 0, HEADER_BYTES as usize).map_err(|error| self.io(error))?;
-        if is_plain && header.is_some_and(|header| header == encode_header_of(self.id, COMPRESSED_VERSION)) {
-            return Ok(());
-        }
-        Err(self.corrupt(0, "another file than the one in use"))
-    }
-
-    /// Gives a sealed plain file that was cut off its length back. The lost bytes then read as zeros, and are repaired
-    /// like any other damage.
-    pub(super) fn restore_length(&self) -> Result<(), DiskError> {
-        let file = match &*self.file.read() {
-            File::Plain(file) => file.clone(),
-            File::Compressed(_) => return Ok(()),
-        };
-        if self.is_durable() && file.len().map_err(|error| self.io(error))? < self.written() {
-            file.set_len(self.written()).map_err(|error| self.io(error))?;
-        }
         Ok(())
     }
 
