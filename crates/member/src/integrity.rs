@@ -9,7 +9,6 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use quorate_net::beat;
 use quorate_node::api::Input;
-use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::reader::StoreReader;
@@ -136,7 +135,7 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
 /// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and
 /// would clear the alarm unless it reads them all.
 pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
-    reader.members().len() == 1 && reader.own_alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32)
+    matches!(&reader.members()[..], [only] if reader.has_corrupt_alarm(only.id))
 }
 
 /// Reads every record before clients are served. The store notes broken ones for repair.

@@ -18,7 +18,6 @@ mod tests;
 mod waiting_entries;
 
 use crate::api::{CommittedEntry, Input, Payload, SnapshotPoint};
-use quorate_proto::etcdserverpb::AlarmType;
 use quorate_proto::quoratepb::RecordsReply;
 use quorate_store::apply::outcome::Outcome;
 use quorate_store::error::DiskError;
@@ -462,8 +461,7 @@ impl<W> ApplyLoop<W> {
     }
 
     fn report_own_alarm(&mut self) {
-        let own = (self.own_id, AlarmType::Corrupt as i32);
-        let stands = self.store.reader().own_alarms().iter().any(|alarm| (alarm.member_id, alarm.alarm) == own);
+        let stands = self.store.reader().has_corrupt_alarm(self.own_id);
         self.notify_node(Input::OwnAlarm { stands });
     }
 

@@ -29,7 +29,7 @@ use crate::mvcc::state::Core;
 use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
 use crate::watch::WatchHub;
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::{AlarmMember, Member, RangeRequest};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, LimitStatus};
 use std::sync::Arc;
@@ -397,6 +397,12 @@ impl StoreReader {
     /// Returns the alarms that the cluster raised itself, sorted by member id.
     pub fn own_alarms(&self) -> Vec<AlarmMember> {
         self.core.state.read().own_alarm_members()
+    }
+
+    /// Returns whether the cluster's own CORRUPT alarm stands for this member. An alarm that a client raised does not
+    /// count.
+    pub fn has_corrupt_alarm(&self, member_id: u64) -> bool {
+        self.own_alarms().iter().any(|alarm| alarm.member_id == member_id && alarm.alarm() == AlarmType::Corrupt)
     }
 
     /// Returns the bytes that count toward the quota, including keys, values and uncompacted history. Takes no lock.

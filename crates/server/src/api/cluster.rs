@@ -17,9 +17,9 @@ use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::Opened;
 use quorate_proto::etcdserverpb::{
-    AlarmType, Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
-    MemberUpdateResponse, ResponseHeader,
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+    ResponseHeader,
 };
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::MemberChange;
@@ -246,15 +246,9 @@ impl Quorum<'_> {
         Ok(())
     }
 
-    /// Returns whether the member has raised CORRUPT for itself.
-    fn is_corrupt(&self, id: u64) -> bool {
-        let alarms = self.0.reader().own_alarms();
-        alarms.iter().any(|alarm| alarm.member_id == id && alarm.alarm == AlarmType::Corrupt as i32)
-    }
-
     /// A new member needs one with intact data. Otherwise both would wait for a repair from each other.
     fn has_source(&self, id: u64) -> Result<(), Status> {
-        if self.0.reader().members().iter().all(|member| self.is_corrupt(member.id)) {
+        if self.0.reader().members().iter().all(|member| self.0.reader().has_corrupt_alarm(member.id)) {
             let reason = "no member has intact data to send: use `quorate utl recover`, or restore a backup";
             self.log_refusal("member add", id, "not enough healthy members", reason);
             return Err(Error::Corrupt.into());
@@ -267,7 +261,7 @@ impl Quorum<'_> {
         let members = self.0.reader().members();
         let mut others = members.iter().filter(|member| member.id != id).peekable();
         let may_have_data = count_started(members.iter().filter(|member| member.id == id)) > 0;
-        if may_have_data && others.peek().is_some() && others.all(|other| self.is_corrupt(other.id)) {
+        if may_have_data && others.peek().is_some() && others.all(|other| self.0.reader().has_corrupt_alarm(other.id)) {
             let reason =
                 "it is the only member whose data is right: wait until the others have repaired theirs from it";
             self.log_refusal("member remove", id, "not enough healthy members", reason);
