@@ -52,9 +52,12 @@ struct State {
     life: u64,
     random: SeededRandom,
     operations: u64,
+    bytes_read: u64,
     fault: Fault,
     /// Reads that still succeed before one fails and everything after it.
     reads_left: Option<u64>,
+    /// Whether only that one read fails, and the disk works again afterwards.
+    is_read_failure_passing: bool,
     /// Whether a planned failure struck that lasts.
     has_failed: bool,
     /// Removed files keep a name while they are open.
@@ -75,8 +78,10 @@ impl Default for State {
             life: 0,
             random: SeededRandom::new(0),
             operations: 0,
+            bytes_read: 0,
             fault: Fault::None,
             reads_left: None,
+            is_read_failure_passing: false,
             has_failed: false,
             is_nfs: false,
             capacity_bytes: None,
@@ -275,6 +280,11 @@ impl MemoryDisk {
         self.state.lock().operations
     }
 
+    /// How many bytes were read from all files.
+    pub fn bytes_read(&self) -> u64 {
+        self.state.lock().bytes_read
+    }
+
     /// Lets the operation after `count` more fail, without effect. Later ones work again.
     pub fn fail_after(&self, count: u64) {
         let mut state = self.state.lock();
@@ -290,7 +300,14 @@ impl MemoryDisk {
 
     /// After this many further reads one fails, and everything after it fails too.
     pub fn halt_after_reads(&self, reads: u64) {
-        self.state.lock().reads_left = Some(reads);
+        let mut state = self.state.lock();
+        (state.reads_left, state.is_read_failure_passing) = (Some(reads), false);
+    }
+
+    /// After this many further reads one times out. Later ones work again.
+    pub fn fail_read_after(&self, reads: u64) {
+        let mut state = self.state.lock();
+        (state.reads_left, state.is_read_failure_passing) = (Some(reads), true);
     }
 
     /// Sets the free space that the disk reports now. The figure then follows the files, but writes succeed regardless.
@@ -434,6 +451,9 @@ impl State {
     }
 
     fn read(&mut self) -> io::Result<()> {
+        if self.is_read_failure_passing && self.reads_left.take_if(|reads| *reads == 0).is_some() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
         if self.reads_left == Some(0) {
             self.has_failed = true;
         }
@@ -681,6 +701,7 @@ impl DiskFile for MemoryFile {
             let start = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());
             let count = buffer.len().min(bytes.len() - start);
             buffer[..count].copy_from_slice(&bytes[start..start + count]);
+            state.bytes_read += count as u64;
             Ok(count)
         })
     }

@@ -219,7 +219,7 @@ impl ApplyThread {
                 self.report_news();
                 Upkeep::Nothing
             }
-            Err(error) => die("cannot compact the store", &error),
+            Err(error) => die("cannot load or compact the store's history", &error),
         };
 
         match upkeep {

@@ -19,6 +19,7 @@ use crate::mvcc::scan::{RangeItems, range_in};
 use crate::mvcc::state::{Core, State, decode_key_value, visible};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use std::slice;
 use std::sync::Arc;
@@ -64,6 +65,16 @@ pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Optio
     let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
     let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     (!writes).then_some(steps)
+}
+
+/// Returns the oldest revision that a range in any branch of a transaction names, if one does.
+pub(crate) fn oldest_read(request: &TxnRequest) -> Option<i64> {
+    let named = request.success.iter().chain(&request.failure).filter_map(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => (range.revision > 0).then_some(range.revision),
+        Some(Request::RequestTxn(nested)) => oldest_read(nested),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => None,
+    });
+    named.min()
 }
 
 /// Checks that every step can be executed, and returns the error of the first step that cannot.

@@ -1,5 +1,6 @@
 //! The state in memory, and the work that reads its history: scans of ranges, hashes, compaction and scrubbing.
 
+pub(crate) mod backfill;
 pub(crate) mod compaction;
 pub mod compaction_hashes;
 pub(crate) mod hash;

@@ -344,6 +344,14 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
 /// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
+    if request.revision > 0 && core.backfill.lacks(request.revision) {
+        // Loading the history is long work, which only a `LongRange` may do.
+        if work_max <= SHORT_WORK_MAX {
+            return Err(Stop::Long);
+        }
+        core.load_history(request.revision).map_err(|error| core.broken(&error))?;
+    }
+
     let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
     let current = current.unwrap_or(state.revision);

@@ -14,6 +14,7 @@ use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
+use crate::mvcc::backfill::Backfill;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::storage::damage::Damage;
 use crate::storage::disk::Disk;
@@ -68,6 +69,7 @@ impl Alarm {
 
 /// The replicated state that commands change.
 pub(crate) struct State {
+    /// The versions of all keys. Code that reads a revision from before the start must first call [`Core::load_history`].
     pub(crate) index: KeyIndex,
     pub(crate) view: Arc<SegmentSet>,
     /// The newest revision; an empty store is at 1.
@@ -117,6 +119,8 @@ pub(crate) struct Core {
     /// The disk that holds the store's files. Only the writer changes which files there are.
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: RwLock<State>,
+    /// Loads the older versions of the keys after a start. Until then, the key index can answer only for recent revisions.
+    pub(crate) backfill: Backfill,
     pub(crate) applied_index: AtomicU64,
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,

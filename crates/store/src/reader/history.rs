@@ -2,6 +2,7 @@
 
 use super::StoreReader;
 use crate::error::Error;
+use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::state::decode_key_value;
 use crate::storage::key_index::Version;
 use crate::storage::revlog::Record;
@@ -18,6 +19,7 @@ impl StoreReader {
     /// Returns the versions that compaction has left, newest first. The header holds only the revision. Reads from disk.
     pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
         let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
+        self.core.load_history(WHOLE_HISTORY).map_err(|error| self.core.broken(&error))?;
         let state = self.core.state.read();
         let all = state.index.get(&request.key);
         // The index may still hold compacted versions, since compaction runs in the background.

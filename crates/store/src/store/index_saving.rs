@@ -1,20 +1,22 @@
-//! Decides when the key index is saved to its file.
+//! Decides when the key index is saved to its two files: `INDEX` with all versions, and `KEYS` with the newest ones.
 //!
-//! Saving costs as much as the index is large, so a running store saves only after a fixed share of the index has
-//! changed. A store that is closed saves whenever the file is out of date. Small stores never save, because a start
-//! reads their footers in a moment.
+//! Saving costs as much as a file is large, so a running store saves only after a fixed share of the file's versions has
+//! changed. A store that is closed brings the file that the next start reads up to date. Small stores never save, because
+//! a start reads their footers in a moment. `KEYS` is saved only while the history is long.
 
 use crate::meta::feature_level::FeatureLevel;
-use crate::storage::index_file::{IndexWriter, remove_unfinished};
-use crate::storage::key_index::KeyIndex;
-use crate::storage::revlog::Fingerprint;
+use crate::mvcc::backfill::{Backfill, WHOLE_HISTORY};
+use crate::storage::disk::Disk;
+use crate::storage::index_file::{self, IndexReader, IndexWriter, remove_unfinished};
+use crate::storage::key_index::{Depth, KeyIndex};
+use crate::storage::loading::Source;
+use crate::storage::revlog::{Fingerprint, SegmentSet};
 use crate::store::Store;
+use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 
-/// Each change pays for saving this many keys with their newest versions.
-const KEYS_PER_CHANGE: u64 = 8;
-/// Each change pays for saving this many older versions, which are smaller than keys and quicker to copy.
-const OLDER_VERSIONS_PER_CHANGE: u64 = 32;
+/// A file is saved again after one change for this many versions in it.
+const VERSIONS_PER_CHANGE: u64 = 8;
 /// A version that a compaction has pruned or moved counts as this many changes. An appended version only adds itself to
 /// the work of the next start, but a compaction makes the whole file useless.
 const CHANGES_PER_COMPACTED: u64 = 16;
@@ -24,42 +26,96 @@ const SMALL_RECORD_BYTES: u32 = 256;
 /// The size of the steps of a store that is being closed. The free space is checked between steps.
 const CLOSING_STEP_BYTES: usize = 1 << 20;
 
-/// The state of the index file.
+/// The state of the index files.
 #[derive(Default)]
 pub(super) struct IndexSaving {
-    /// The segments that the newest file covers.
-    covered: Vec<Fingerprint>,
-    /// The value of [`changes`] when the newest file was begun.
-    changes: u64,
+    /// The latest attempt to save `INDEX`.
+    all: Attempt,
+    /// The latest attempt to save `KEYS`, if there was one.
+    newest: Option<Attempt>,
     writing: Option<IndexWriter>,
     /// A finished file, which the next checkpoint publishes.
     pub(super) written: Option<IndexWriter>,
 }
 
-impl IndexSaving {
-    /// Creates the state for a store whose `covered` segments were loaded from the file.
-    pub(super) fn new(covered: Vec<Fingerprint>) -> Self {
+/// An attempt to save a file. A file that the start has found counts as an attempt before the first change.
+#[derive(Default)]
+struct Attempt {
+    /// The segments that the file covers. The list is empty unless the file was finished.
+    covered: Vec<Fingerprint>,
+    /// The value of [`KeyIndex::appended`] when the attempt began.
+    appended: u64,
+    /// The value of [`KeyIndex::compacted`] when the attempt began.
+    compacted: u64,
+}
+
+impl Attempt {
+    fn found(covered: Vec<Fingerprint>) -> Self {
         Self { covered, ..Self::default() }
+    }
+
+    /// Returns a weighted count of the changes since the attempt began.
+    fn changes(&self, index: &KeyIndex) -> u64 {
+        index.appended() - self.appended + CHANGES_PER_COMPACTED * (index.compacted() - self.compacted)
     }
 }
 
-/// Returns a weighted count of all changes since the index was created or imported.
-fn changes(index: &KeyIndex) -> u64 {
-    index.appended() + CHANGES_PER_COMPACTED * index.compacted()
+impl IndexSaving {
+    fn attempt_mut(&mut self, depth: Depth) -> &mut Attempt {
+        match depth {
+            Depth::All => &mut self.all,
+            Depth::Newest => self.newest.get_or_insert_default(),
+        }
+    }
+}
+
+/// Returns the state of the index files after a start, and the backfill that loads what the start has left out. `source`
+/// is the file that the start has read, and `view` and `references` both list the segments of its checkpoint.
+pub(super) fn resume(
+    disk: &dyn Disk,
+    view: &SegmentSet,
+    references: &[SegmentRef],
+    source: Option<Source>,
+) -> (IndexSaving, Backfill) {
+    let Some(Source { depth, covered, last_main }) = source else { return Default::default() };
+    if depth == Depth::All {
+        return (IndexSaving { all: Attempt::found(covered), ..IndexSaving::default() }, Backfill::default());
+    }
+
+    let saved = IndexReader::open(disk, view.folder(), Depth::All, references);
+    let all = Attempt::found(saved.iter().flat_map(|reader| reader.description.fingerprints()).collect());
+    let segments = view.ordered().iter().cloned().zip(references.iter().cloned()).take(covered.len());
+    let backfill = Backfill::new(last_main, segments, saved);
+    (IndexSaving { all, newest: Some(Attempt::found(covered)), ..IndexSaving::default() }, backfill)
 }
 
 impl Store {
-    /// Begins to save the index if enough of it has changed. Returns whether it did.
+    /// Begins to save a file if enough of the index has changed. Returns whether it did. The backfill must have ended.
     pub(super) fn begin_saving_if_due(&mut self) -> bool {
-        let is_due = {
-            let (index, minimum) = (&self.core.state.read().index, self.versions_worth_saving());
-            let cost = index.keys() / KEYS_PER_CHANGE + (index.versions() - index.keys()) / OLDER_VERSIONS_PER_CHANGE;
-            index.versions() >= minimum && changes(index) - self.saving.changes >= cost.max(minimum)
-        };
-        is_due && self.saving.written.is_none() && self.begin_saving()
+        self.saving.written.is_none() && self.due_file().is_some_and(|depth| self.begin_saving(depth))
     }
 
-    /// Does one step of saving the index. Returns false if it is not being saved.
+    fn due_file(&self) -> Option<Depth> {
+        let (index, minimum) = (&self.core.state.read().index, self.versions_worth_saving());
+        let has_changed =
+            |attempt: &Attempt, versions: u64| attempt.changes(index) >= (versions / VERSIONS_PER_CHANGE).max(minimum);
+        if index.versions() >= minimum && has_changed(&self.saving.all, index.versions()) {
+            return Some(Depth::All);
+        }
+
+        // Even the smallest compaction makes `KEYS` useless, and a start would then have to read the whole history.
+        let is_outdated =
+            |attempt: &Attempt| attempt.compacted < index.compacted() || has_changed(attempt, index.keys());
+        (self.is_history_long(index) && self.saving.newest.as_ref().is_none_or(is_outdated)).then_some(Depth::Newest)
+    }
+
+    /// Returns whether the older versions are so many that a start should not wait for them.
+    fn is_history_long(&self, index: &KeyIndex) -> bool {
+        self.core.backfill.lacks(WHOLE_HISTORY)
+            || index.versions() - index.keys() >= index.keys().max(self.versions_worth_saving())
+    }
+
+    /// Does one step of saving a file. Returns false if none is being saved.
     pub(super) fn continue_saving(&mut self, bytes_max: usize) -> bool {
         let Some(mut writer) = self.saving.writing.take() else { return false };
         let stepped = match self.log.has_room_for_index() {
@@ -69,7 +125,7 @@ impl Store {
         match stepped {
             Ok(true) => self.saving.writing = Some(writer),
             Ok(false) => {
-                self.saving.covered.clone_from(&writer.coverage.fingerprints);
+                self.saving.attempt_mut(writer.depth).covered.clone_from(&writer.coverage.fingerprints);
                 self.saving.written = Some(writer);
             }
             Err(_) => remove_unfinished(&*self.disk, &self.home.folder()),
@@ -77,13 +133,32 @@ impl Store {
         true
     }
 
-    /// Saves the index at once, unless the store is small or the file is up to date. The latest checkpoint must be
-    /// of the present state.
+    /// Saves at once what the next start needs. The latest checkpoint must be of the present state.
     pub(super) fn save_index(&mut self) {
-        let is_large = self.core.state.read().index.versions() >= self.versions_worth_saving();
-        if is_large && self.saving.covered != self.log.coverage().fingerprints {
-            self.begin_saving();
+        let sealed = self.log.coverage().fingerprints;
+        let (is_large, is_long) = {
+            let index = &self.core.state.read().index;
+            (index.versions() >= self.versions_worth_saving(), self.is_history_long(index))
+        };
+
+        if is_long && self.saving.newest.as_ref().is_none_or(|newest| newest.covered != sealed) {
+            self.save_at_once(Depth::Newest);
         }
+
+        // Beside `KEYS`, it is enough that `INDEX` is valid, because the backfill adds the later segments.
+        let covered = &self.saving.all.covered;
+        let is_enough = if is_long { !covered.is_empty() && sealed.starts_with(covered) } else { *covered == sealed };
+        if is_large && !is_enough && !self.core.backfill.lacks(WHOLE_HISTORY) {
+            self.save_at_once(Depth::All);
+        }
+
+        if self.saving.writing.take().is_some() {
+            remove_unfinished(&*self.disk, &self.home.folder());
+        }
+    }
+
+    fn save_at_once(&mut self, depth: Depth) {
+        self.begin_saving(depth);
         while self.continue_saving(CLOSING_STEP_BYTES) {}
         if let Some(written) = self.saving.written.take() {
             written.publish();
@@ -95,7 +170,7 @@ impl Store {
     }
 
     /// Begins a new file in place of any that is not published yet. Returns whether it did.
-    fn begin_saving(&mut self) -> bool {
+    fn begin_saving(&mut self, depth: Depth) -> bool {
         // A checkpoint in progress may be about to rename the previous file.
         let is_possible = self.reader().feature_level() >= FeatureLevel::V0_3
             && !self.is_checkpoint_under_way
@@ -105,9 +180,21 @@ impl Store {
             return false;
         }
 
+        let (attempt, is_long) = {
+            let index = &self.core.state.read().index;
+            let attempt = Attempt { covered: Vec::new(), appended: index.appended(), compacted: index.compacted() };
+            (attempt, self.is_history_long(index))
+        };
+        if !is_long {
+            // A start prefers `KEYS`, which would fall ever further behind.
+            index_file::remove(&*self.disk, &self.home.folder(), Depth::Newest);
+            self.saving.newest = None;
+        }
+
         // A failed attempt counts, too, so that a full disk is not tried again and again.
-        self.saving = IndexSaving { changes: changes(&self.core.state.read().index), ..IndexSaving::default() };
-        match IndexWriter::begin(self.disk.clone(), self.home.folder(), &self.log) {
+        *self.saving.attempt_mut(depth) = attempt;
+        self.saving.writing = None;
+        match IndexWriter::begin(self.disk.clone(), self.home.folder(), depth, &self.log) {
             Ok(writer) => self.saving.writing = Some(writer),
             Err(_) => remove_unfinished(&*self.disk, &self.home.folder()),
         }

@@ -11,6 +11,7 @@ pub mod salvage;
 pub mod seed;
 
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
+use crate::apply::txn::oldest_read;
 use crate::apply::{AppliedCompaction, Applier};
 use crate::auth::AuthView;
 use crate::error::{DiskError, Error};
@@ -22,6 +23,7 @@ use crate::meta::limits::Limits;
 use crate::meta::members::{Membership, decode_change};
 use crate::meta::quota::SHORTAGE;
 use crate::meta::times::Times;
+use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
@@ -42,6 +44,7 @@ use index_saving::IndexSaving;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
+use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, CommandBatch, ConfState, LeaseRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -174,18 +177,20 @@ impl Store {
             ..Checkpoint::default()
         });
 
-        let (log, state, saving, broken) = match load(&disk, &home, config, &checkpoint, None) {
-            Ok((log, state, saving)) => (log, state, saving, None),
+        let loaded = Loading::all(&disk, &home.folder(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
+        let (Loaded { log, index, leases, source }, broken) = match loaded {
+            Ok(loaded) => (loaded, None),
             Err(error @ DiskError::Corrupt { .. })
                 if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
             {
                 let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
                 let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
-                let state = state_of(&checkpoint, &log, KeyIndex::new(), leases);
-                (log, state, IndexSaving::default(), Some(error))
+                (Loaded { log, index: KeyIndex::new(), leases, source: None }, Some(error))
             }
             Err(error) => return Err(error),
         };
+        let state = state_of(&checkpoint, &log, index, leases);
+        let (saving, backfill) = index_saving::resume(&*disk, &state.view, &checkpoint.segments, source);
 
         let revision = state.revision;
         let compact_revision = state.compact_revision;
@@ -197,6 +202,7 @@ impl Store {
             auth_mark: AtomicU64::new(auth_mark(&state.auth)),
             auth: RwLock::new(state.auth.clone()),
             state: RwLock::new(state),
+            backfill,
             counters: Counters::default(),
             corrupt: AtomicBool::new(false),
             corrupt_reason: Mutex::new(None),
@@ -294,6 +300,7 @@ impl Store {
         // Decoding should not fail: a member encoded the entry in this format, and the log's checksum has verified it.
         let batch = CommandBatch::decode(batch)
             .map_err(|error| DiskError::corrupt("log", index, format!("entry {index} is no command batch: {error}")))?;
+        self.load_history_for(&batch)?;
 
         let resumed = self.unfinished.take();
         // The events from the first part of a resumed entry were dropped, so watchers read the whole entry from
@@ -346,6 +353,18 @@ impl Store {
         }
         self.applied(index, term, watched.then_some(&mut events));
         Ok(outcome)
+    }
+
+    /// Waits for the older versions of the keys, if they are not loaded yet and a transaction of the batch may read them.
+    fn load_history_for(&self, batch: &CommandBatch) -> Result<(), DiskError> {
+        if !self.core.backfill.lacks(WHOLE_HISTORY) {
+            return Ok(());
+        }
+        let read = batch.commands.iter().filter_map(|command| match &command.operation {
+            Some(Operation::Txn(request)) => oldest_read(request),
+            _ => None,
+        });
+        read.min().map_or(Ok(()), |revision| self.core.load_history(revision))
     }
 
     /// Returns whether an entry is only partly applied, because a command needs a record that cannot be read. Until the
@@ -497,7 +516,10 @@ impl Store {
 
         self.home.promote(&received)?;
         let Received { checkpoint, loading, .. } = received;
-        let (log, state, saving) = load(&self.disk, &self.home, self.config, &checkpoint, loading)?;
+        let read_now =
+            || Loading::begin(self.disk.clone(), &self.home.folder(), &checkpoint).read_uncovered(&checkpoint);
+        let Loaded { log, index, leases, .. } = loading.map_or_else(read_now, Ok)?.finish(self.config.revlog)?;
+        let state = state_of(&checkpoint, &log, index, leases);
         let revision = state.revision;
         let applied_index = state.applied_index;
 
@@ -506,8 +528,8 @@ impl Store {
         self.core.pruned_revision.store(state.compact_revision, Release);
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
-        (self.saving, self.index_file_bytes) = (saving, 0);
-        {
+        (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
+        self.core.backfill.cancel(|| {
             // The pending repairs refer to the old store's files, so they are dropped together with the old state.
             let mut damage = self.core.damage.lock();
             let mut shared = self.core.state.write();
@@ -517,7 +539,7 @@ impl Store {
             *shared = state;
             *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
-        }
+        });
 
         self.core.corrupt.store(false, Release);
         self.core.quarantined.store(false, Release);
@@ -542,13 +564,15 @@ impl Store {
         self.core.quarantined.store(true, Release);
     }
 
-    /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
-    /// key index. Returns whether there is more to do.
+    /// Does one bounded step of background work: deletes an obsolete file, loads older versions after a start, advances
+    /// compaction, or saves a part of the key index. Returns whether there is more to do.
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let compresses = self.may_compress();
 
-        // Compaction waits while the index is saved, because it would change what the file covers.
+        // The order matters. Compaction needs the older versions that the backfill loads. It also waits while the index
+        // is saved, because it would change what the file covers.
         let more = self.delete_file()?
+            || self.core.continue_backfill(bytes_max)?
             || self.continue_saving(bytes_max)
             || self.compaction.step(&self.core, &mut self.log, bytes_max, compresses)?
             || self.begin_saving_if_due();
@@ -628,25 +652,6 @@ impl Store {
 
 fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<Alarm> {
     alarms.iter().map(|alarm| Alarm { member_id: alarm.member_id, kind: alarm.alarm }).collect()
-}
-
-/// Loads the revision log and the state that a checkpoint describes. `ahead` holds the segments of a snapshot that were
-/// already read as they arrived.
-fn load(
-    disk: &Arc<dyn Disk>,
-    home: &StoreFolder,
-    config: StoreConfig,
-    checkpoint: &Checkpoint,
-    ahead: Option<Loading>,
-) -> Result<(RevLog, State, IndexSaving), DiskError> {
-    let loading = match ahead {
-        Some(loading) => loading,
-        None => Loading::all(disk, &home.folder(), checkpoint)?,
-    };
-
-    let Loaded { log, index, leases, covered } = loading.finish(config.revlog)?;
-    let state = state_of(checkpoint, &log, index, leases);
-    Ok((log, state, IndexSaving::new(covered)))
 }
 
 /// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.

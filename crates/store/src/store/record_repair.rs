@@ -12,6 +12,7 @@
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
+use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::state::Core;
 use crate::reader::StoreReader;
 use crate::storage::damage::{RecordPosition, Wanted};
@@ -62,7 +63,11 @@ impl StoreReader {
     /// in batches.
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
-        if self.core.state.read().view.suspects().any(|segment| segment.condition().is_foreign()) {
+        if self.core.state.read().view.suspects().any(|segment| segment.is_beyond_repair()) {
+            return Examined::TooMany;
+        }
+
+        if self.core.load_history(WHOLE_HISTORY).is_err() {
             return Examined::TooMany;
         }
 

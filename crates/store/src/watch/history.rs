@@ -41,7 +41,7 @@ pub(super) enum Missing {
 /// Reads the changes of a key from revision `from` to `to`, inclusive. The piece ends early, at the end of a revision,
 /// once it has `bytes_max` bytes.
 pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
-    trusted(core, || {
+    trusted(core, from, || {
         let (view, (versions, next)) = {
             let state = core.state.read();
             if from < state.compact_revision {
@@ -81,7 +81,7 @@ fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
 /// Reads the changes of all keys from revision `from` to `to`, inclusive. The piece ends early, at the end of a
 /// revision, once it has `bytes_max` bytes.
 pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
-    trusted(core, || {
+    trusted(core, from, || {
         check(core, from)?;
         let view = core.state.read().view.clone();
         let piece = scan(core, &view, from, to, bytes_max)?;
@@ -127,10 +127,12 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
     Ok(Piece { events, next: to + 1 })
 }
 
-/// Runs `read` and returns its result, unless the store is in quarantine or was replaced during the read.
-fn trusted(core: &Core, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
+/// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine or
+/// was replaced during the read.
+fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
     let installs = core.installs.load(Acquire);
-    let piece = read();
+    // An event can carry the key's previous value, so the revision before `from` is needed, too.
+    let piece = core.load_history(from.saturating_sub(1)).map_err(Missing::Broken).and_then(|()| read());
     if core.quarantined.load(Acquire) {
         return Err(Missing::Untrusted);
     }

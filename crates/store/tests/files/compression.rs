@@ -248,14 +248,7 @@ fn a_snapshot_takes_the_newest_records_from_memory() {
     sender.follow(&log).unwrap();
 
     let mut receiver = Member::with(&[], 16 << 20);
-    let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
-    let mut sink = receiver.store.receive().unwrap();
-    sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
-    let mut source = snapshot.source().unwrap().without(known.finish());
-    while let Some(piece) = source.next().unwrap() {
-        sink.write(&piece).unwrap();
-    }
-    receiver.store.install(sink.finish().unwrap()).unwrap();
+    receiver.replace_by(&sender);
     receiver.assert_same(&sender, "received");
 }
 

@@ -1,10 +1,11 @@
 //! When a start uses the index file, and that it gives the same store as the footers.
 
-use crate::member::{Member, compact, history};
+use crate::member::{Member, RAISE, compact, history, put};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::storage::persist::verify;
 
 pub(crate) const PATH: &str = "store/00000001/INDEX";
+pub(crate) const KEYS: &str = "store/00000001/KEYS";
 /// With segments of this size, the index is saved from 16 versions on.
 const SEGMENT_BYTES: u32 = 4 << 10;
 
@@ -37,15 +38,17 @@ fn a_start_reads_only_the_segments_after_the_file() {
 }
 
 #[test]
-fn a_long_history_of_few_keys_is_saved_after_a_small_part_of_it_has_changed() {
-    let log = history(8, 3_200, 100);
-    let mut member = saved(&log[..3_000]);
-    let first = member.disk.contents(PATH).unwrap();
+fn each_file_is_saved_after_an_eighth_of_its_versions_has_changed() {
+    let log = history(8, 3_500, 100);
+    let mut member = Member::with(&log[..3_000], SEGMENT_BYTES);
+    member.settle();
+    let first = [KEYS, PATH].map(|path| member.disk.contents(path).unwrap());
 
-    for (end, is_saved) in [(3_070, false), (3_200, true)] {
+    for (end, are_saved) in [(3_010, [false, false]), (3_200, [true, false]), (3_500, [true, true])] {
         member.follow(&log[..end]).unwrap();
-        member.maintain().unwrap();
-        assert_eq!(member.disk.contents(PATH).unwrap() != first, is_saved, "after {end} commands");
+        member.settle();
+        let now = [KEYS, PATH].map(|path| member.disk.contents(path).unwrap());
+        assert_eq!([0, 1].map(|file| now[file] != first[file]), are_saved, "after {end} commands");
     }
 }
 
@@ -65,7 +68,7 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
         member.copy().unwrap().assert_same(&member, "outdated");
 
         member.maintain().unwrap();
-        assert_eq!(starts_from_the_file(&member), revision > 30, "only the smallest compaction is not saved at once");
+        assert!(starts_from_the_file(&member));
         let live_bytes = member.store.reader().live_bytes();
         member.store.close().unwrap();
         member = Member::open(member.disk, SEGMENT_BYTES).unwrap();
@@ -73,6 +76,18 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
         assert_eq!(member.store.reader().live_bytes(), live_bytes);
         member.assert_same(&Member::with(&log, 1 << 20), "saved again");
     }
+}
+
+#[test]
+fn a_small_compaction_of_a_short_history_is_saved_only_when_the_store_is_closed() {
+    let puts = (0..1_000).chain(0..2).map(|number| put(format!("key/{number}"), "value", 0));
+    let mut member = saved(&[RAISE].into_iter().chain(puts).collect::<Vec<_>>());
+    member.apply(compact(1_003)).unwrap();
+    member.settle();
+    assert!(!starts_from_the_file(&member));
+
+    member.store.close().unwrap();
+    assert!(starts_from_the_file(&Member::open(member.disk, SEGMENT_BYTES).unwrap()));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_store::error::{DiskError, Error};
 use quorate_store::mvcc::scrub::Scrubbed;
+use quorate_store::storage::persist::{Known, offer};
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
@@ -46,11 +47,20 @@ impl Member {
 
     /// Applies the entries of the log that the store lacks.
     pub(crate) fn follow(&mut self, log: &[Operation]) -> Result<(), DiskError> {
-        for (operation, index) in log.iter().zip(1..).skip(self.store.reader().applied_index() as usize) {
-            let commands = vec![Command { operation: Some(operation.clone()), ..Command::default() }];
-            self.store.apply_commands(index, 1, CommandBatch { commands }.encode_to_vec().into(), &|_| false)?;
-        }
-        Ok(())
+        let applied = self.store.reader().applied_index() as usize;
+        log.iter().skip(applied).try_for_each(|operation| self.apply(operation.clone()))
+    }
+
+    /// Applies one more entry.
+    pub(crate) fn apply(&mut self, operation: Operation) -> Result<(), DiskError> {
+        let batch = CommandBatch { commands: vec![Command { operation: Some(operation), ..Command::default() }] };
+        let index = self.store.reader().applied_index() + 1;
+        self.store.apply_commands(index, 1, batch.encode_to_vec().into(), &|_| false).map(drop)
+    }
+
+    /// Does background work until both index files are saved, which takes a checkpoint each.
+    pub(crate) fn settle(&mut self) {
+        (0..2).for_each(|_| self.maintain().unwrap());
     }
 
     /// Does all background work except compression.
@@ -64,6 +74,19 @@ impl Member {
             self.store.end_compression(task.run())?;
         }
         Ok(())
+    }
+
+    /// Installs a snapshot of another store, and takes from its own files what they have of it.
+    pub(crate) fn replace_by(&mut self, sender: &Self) {
+        let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
+        let mut sink = self.store.receive().unwrap();
+        sink.list_own(&offer(&snapshot.checkpoint), &mut |piece| known.take(&piece).is_ok());
+
+        let mut source = snapshot.source().unwrap().without(known.finish());
+        while let Some(piece) = source.next().unwrap() {
+            sink.write(&piece).unwrap();
+        }
+        self.store.install(sink.finish().unwrap()).unwrap();
     }
 
     /// Returns whether all records are intact.

@@ -54,6 +54,21 @@ impl History {
         self.table.append(table);
     }
 
+    /// Puts versions that are older than all others in front. No compaction may have shortened this history yet.
+    pub(super) fn prepend(&mut self, mut older: VersionTable) {
+        assert_eq!(self.forgotten, 0, "compaction waits until the index has all versions");
+        older.append(&self.table);
+        self.table = older;
+    }
+
+    /// Takes the `count` oldest versions, and leaves the history empty.
+    pub(super) fn take_oldest(&mut self, count: usize) -> VersionTable {
+        assert_eq!(self.forgotten, 0, "an index that was only loaded has forgotten nothing");
+        let mut table = mem::take(&mut self.table);
+        table.truncate(count);
+        table
+    }
+
     /// Returns what remains without the `forgotten` oldest versions, or `None` if nothing does. Usually the remaining
     /// versions are copied, so that the caller can free `self` later. If most of a long history remains, it is moved
     /// out of `self`, and the old versions are only marked as forgotten.

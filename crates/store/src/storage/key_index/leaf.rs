@@ -61,14 +61,19 @@ impl Leaf {
             previous.revision(),
         );
 
+        self.history_mut(position).push(previous);
+        self.newest.set(position, version);
+        previous
+    }
+
+    /// Returns the history of a key. If the key has none, this adds an empty one, which the caller must fill.
+    pub(super) fn history_mut(&mut self, position: usize) -> &mut History {
         let found = self.find_history(position).unwrap_or_else(|missing| {
             make_room(&mut self.histories, 1);
             self.histories.insert(missing, History::new(position, VersionTable::default()));
             missing
         });
-        self.histories[found].push(previous);
-        self.newest.set(position, version);
-        previous
+        &mut self.histories[found]
     }
 
     /// Moves a version from one location to another. Returns false if the key does not have it at `from`.

@@ -11,6 +11,7 @@ use super::history::Versions;
 use super::keys::{KeyList, make_room, shared_bytes};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::spent::Spent;
+use super::table::VersionTable;
 use super::version::Version;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::revision::Revision;
@@ -185,6 +186,31 @@ impl KeyIndex {
         let is_moved = leaf.relocate(position, Revision { main, sub: sub.into() }, from, to);
         self.compacted += u64::from(is_moved);
         is_moved
+    }
+
+    /// Puts versions in front of all versions of a key. The index must have the key, and `older` must not be empty.
+    pub(super) fn prepend(&mut self, key: &[u8], older: VersionTable) {
+        self.versions += older.len() as u64;
+        let leaf = self.root.leaf_mut(key);
+        let position = leaf.keys.search(key).expect("the caller has found the key");
+        leaf.history_mut(position).prepend(older);
+    }
+
+    /// Adds to the count that [`Self::appended`] returns.
+    pub(super) fn count_appended(&mut self, versions: u64) {
+        self.appended += versions;
+    }
+
+    /// Takes the tree apart, and returns its leaves in the order of the keys.
+    pub(super) fn into_leaves(self) -> Vec<Leaf> {
+        let (mut leaves, mut unvisited) = (Vec::new(), vec![self.root]);
+        while let Some(node) = unvisited.pop() {
+            match node {
+                Node::Leaf(leaf) => leaves.push(leaf),
+                Node::Inner(inner) => unvisited.extend(inner.children.into_iter().rev()),
+            }
+        }
+        leaves
     }
 
     /// Returns the leaf that `key` belongs into, and the lower bound of the next leaf, if there is one.

@@ -5,7 +5,8 @@
 //!
 //! Each value is compressed by itself, so a read decompresses nothing else and damage costs one value. A value that
 //! cannot be decompressed reads as zeros. The checksum of its record then fails, and the record is repaired like any
-//! other. The directory is needed for every record, so the file has it at both ends.
+//! other. The directory is needed for every record, so the file has it at both ends. It has an entry for each value, so
+//! a start leaves it unread until the first read of the file.
 //!
 //! ```text
 //! header | directory | stored bytes | crc32c u32 of each payload | crc32c u32 of these | directory | its length u32
@@ -13,12 +14,12 @@
 
 use super::directory::{Directory, HEAD_BYTES};
 use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
-use super::unreadable::read_unless_lost;
+use super::unreadable::{lost, read_unless_lost};
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{DiskFile, read_exact_at};
 use std::cell::RefCell;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use zstd_safe::DCtx;
 
 thread_local! {
@@ -29,87 +30,99 @@ thread_local! {
 /// An open compressed file.
 pub(super) struct CompressedFile {
     file: Arc<dyn DiskFile>,
-    directory: Directory,
+    /// The length of the segment before compression.
+    segment_bytes: u32,
+    /// The length that the file has if it is complete.
+    file_bytes: u64,
+    /// The directory, once it has been read. It is `None` if both copies are broken.
+    directory: OnceLock<Option<Directory>>,
 }
 
 impl CompressedFile {
     pub(super) fn new(file: Arc<dyn DiskFile>, directory: Directory) -> Self {
-        Self { file, directory }
+        let (segment_bytes, file_bytes) = (directory.segment_bytes, directory.file_bytes());
+        Self { file, segment_bytes, file_bytes, directory: OnceLock::from(Some(directory)) }
     }
 
-    /// Reads one of the two directories. Returns `None` if neither is intact.
+    /// Opens a file and reads its directory. Returns `None` if neither copy of the directory is intact.
     pub(super) fn open(file: Arc<dyn DiskFile>) -> io::Result<Option<Self>> {
-        let read = |offset: u64, bytes: u32| -> io::Result<Option<Directory>> {
-            Ok(read_unless_lost(&*file, offset, bytes as usize)?.and_then(|bytes| Directory::decode(&bytes)))
+        Ok(read_directory(&*file)?.map(|directory| Self::new(file, directory)))
+    }
+
+    /// Opens a file without reading its directory. Returns `None` unless the file begins and ends like the complete file
+    /// of a segment with `segment_bytes` bytes.
+    pub(super) fn open_lazily(file: Arc<dyn DiskFile>, segment_bytes: u32) -> io::Result<Option<Self>> {
+        let file_bytes = file.len()?;
+        let head = read_unless_lost(&*file, HEADER_BYTES.into(), HEAD_BYTES)?;
+        let tail = read_unless_lost(&*file, file_bytes.saturating_sub(4), 4)?;
+
+        let is_complete = head.zip(tail).is_some_and(|(head, tail)| {
+            Directory::announced_bytes(&head) == u32_at(&tail, 0)
+                && Directory::announced_segment_bytes(&head) == segment_bytes
+        });
+        Ok(is_complete.then(|| Self { file, segment_bytes, file_bytes, directory: OnceLock::new() }))
+    }
+
+    /// Returns the directory, and reads it first if necessary. A read that merely failed is repeated by the next call.
+    fn directory(&self) -> io::Result<&Directory> {
+        let known = match self.directory.get() {
+            Some(known) => known,
+            None => {
+                let read = read_directory(&*self.file)?;
+                self.directory.get_or_init(|| read.filter(|directory| directory.segment_bytes == self.segment_bytes))
+            }
         };
+        known.as_ref().ok_or_else(|| lost("both directories of the compressed file are broken"))
+    }
 
-        if let Some(head) = read_unless_lost(&*file, HEADER_BYTES.into(), HEAD_BYTES)?
-            && let Some(directory) = read(HEADER_BYTES.into(), Directory::announced_bytes(&head))?
-        {
-            return Ok(Some(Self { file, directory }));
-        }
-
-        let end = file.len()?.saturating_sub(4);
-        let Some(bytes) = read_unless_lost(&*file, end, 4)?.map(|tail| u32_at(&tail, 0)) else { return Ok(None) };
-        let Some(start) = end.checked_sub(bytes.into()) else { return Ok(None) };
-        Ok(read(start, bytes)?.map(|directory| Self { file, directory }))
+    /// Returns whether a read has found both copies of the directory broken. Nothing in the file can be read then.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.directory.get(), Some(None))
     }
 
     /// Returns the length of the segment before compression.
     pub(super) fn segment_bytes(&self) -> u64 {
-        self.directory.segment_bytes.into()
-    }
-
-    /// Returns the position in the file of the segment's byte at `offset`, which must not lie inside a frame.
-    fn position(&self, offset: u32) -> u64 {
-        u64::from(HEADER_BYTES)
-            + u64::from(self.directory.encoded_bytes)
-            + u64::from(self.directory.stored_offset(offset))
-    }
-
-    /// Returns the position and the length of the list of checksums, including its own checksum.
-    fn checksums_place(&self) -> (u64, u64) {
-        (self.position(self.directory.segment_bytes), 4 * (u64::from(self.directory.records) + 1))
+        self.segment_bytes.into()
     }
 
     /// Returns the length of the whole file.
     pub(super) fn file_bytes(&self) -> u64 {
-        let (position, bytes) = self.checksums_place();
-        position + bytes + u64::from(self.directory.encoded_bytes) + 4
+        self.file_bytes
     }
 
     /// Writes the CRC-32C of each record's payload.
     pub(super) fn write_checksums(&self, checksums: &[u32]) -> io::Result<()> {
         let mut bytes: Vec<u8> = checksums.iter().flat_map(|checksum| checksum.to_le_bytes()).collect();
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
-        self.file.write_at(&bytes, self.checksums_place().0)
+        self.file.write_at(&bytes, self.directory()?.checksums_place().start)
     }
 
     /// Reads the CRC-32C of each record's payload. Returns `None` if the list is broken.
     pub(super) fn read_checksums(&self) -> Option<Vec<u32>> {
-        let (position, length) = self.checksums_place();
-        let bytes = read_unless_lost(&*self.file, position, length as usize).ok()??;
+        let place = self.directory().ok()?.checksums_place();
+        let bytes = read_unless_lost(&*self.file, place.start, (place.end - place.start) as usize).ok()??;
         let (list, checksum) = bytes.split_last_chunk()?;
         let is_intact = crc32c::crc32c(list) == u32::from_le_bytes(*checksum);
         is_intact.then(|| list.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
     }
 
     /// Returns the position and the right bytes of each end of the file that does not have them.
-    pub(super) fn wrong_ends(&self, id: u32) -> Vec<(u64, Vec<u8>)> {
-        let directory = self.directory.encode();
-        let first = [&encode_header_of(id, COMPRESSED_VERSION)[..], &directory].concat();
-        let last = [&directory[..], &self.directory.encoded_bytes.to_le_bytes()].concat();
+    pub(super) fn wrong_ends(&self, id: u32) -> io::Result<Vec<(u64, Vec<u8>)>> {
+        let directory = self.directory()?;
+        let encoded = directory.encode();
+        let first = [&encode_header_of(id, COMPRESSED_VERSION)[..], &encoded].concat();
+        let last = [&encoded[..], &directory.encoded_bytes.to_le_bytes()].concat();
 
-        let mut ends = vec![(0, first), (self.file_bytes() - last.len() as u64, last)];
+        let mut ends = vec![(0, first), (directory.checksums_place().end, last)];
         ends.retain(|(position, right)| {
             !read_exact_at(&*self.file, *position, right.len()).is_ok_and(|read| read == *right)
         });
-        ends
+        Ok(ends)
     }
 
     /// Writes and syncs the header and the directories where the file does not have them.
     pub(super) fn write_ends(&self, id: u32) -> io::Result<()> {
-        let ends = self.wrong_ends(id);
+        let ends = self.wrong_ends(id)?;
         if ends.is_empty() {
             return Ok(());
         }
@@ -120,13 +133,14 @@ impl CompressedFile {
     /// Fills `target` with the segment's bytes from `start` on. Neither end of the range may lie inside a frame.
     fn read_whole_frames(&self, target: &mut [u8], start: u32) -> io::Result<()> {
         let end = start + target.len() as u32;
-        let position = self.position(start);
+        let directory = self.directory()?;
+        let position = directory.position(start);
         // Where the file was cut off, the bytes stay zeros.
-        let mut stored = vec![0; (self.position(end) - position) as usize];
+        let mut stored = vec![0; (directory.position(end) - position) as usize];
         self.file.read_at(&mut stored, position)?;
 
-        let Directory { frames, dictionary, .. } = &self.directory;
-        let stored_start = self.directory.stored_offset(start);
+        let Directory { frames, dictionary, .. } = directory;
+        let stored_start = directory.stored_offset(start);
         let (mut read, mut filled) = (0, 0);
         let following = &frames[frames.partition_point(|frame| frame.end <= start)..];
         for frame in following.iter().take_while(|frame| frame.end <= end) {
@@ -139,6 +153,24 @@ impl CompressedFile {
         target[filled..].copy_from_slice(&stored[read..]);
         Ok(())
     }
+}
+
+/// Reads one of the two directories of a file. Returns `None` if neither is intact.
+fn read_directory(file: &dyn DiskFile) -> io::Result<Option<Directory>> {
+    let read = |offset: u64, bytes: u32| -> io::Result<Option<Directory>> {
+        Ok(read_unless_lost(file, offset, bytes as usize)?.and_then(|bytes| Directory::decode(&bytes)))
+    };
+
+    if let Some(head) = read_unless_lost(file, HEADER_BYTES.into(), HEAD_BYTES)?
+        && let Some(directory) = read(HEADER_BYTES.into(), Directory::announced_bytes(&head))?
+    {
+        return Ok(Some(directory));
+    }
+
+    let end = file.len()?.saturating_sub(4);
+    let Some(bytes) = read_unless_lost(file, end, 4)?.map(|tail| u32_at(&tail, 0)) else { return Ok(None) };
+    let Some(start) = end.checked_sub(bytes.into()) else { return Ok(None) };
+    read(start, bytes)
 }
 
 /// Fills `target` with the contents of a frame, or with zeros if the frame is broken.
@@ -156,7 +188,7 @@ impl DiskFile for CompressedFile {
         let buffer = &mut buffer[..(end - start) as usize];
 
         // Widen the range to whole frames. The range of a record needs no widening, and so no copy.
-        let frames = &self.directory.frames;
+        let frames = &self.directory()?.frames;
         let around = |offset: u32| {
             frames.get(frames.partition_point(|frame| frame.end <= offset)).filter(|frame| frame.start < offset)
         };
@@ -178,11 +210,12 @@ impl DiskFile for CompressedFile {
 
     /// Only the bytes after the last frame can be written, which is enough to repair the footer.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let frames_end = self.directory.frames.last().map_or(0, |frame| frame.end);
+        let directory = self.directory()?;
+        let frames_end = directory.frames.last().map_or(0, |frame| frame.end);
         if offset < frames_end.into() || offset + data.len() as u64 > self.segment_bytes() {
             return Err(io::Error::other("the records of a compressed segment cannot be written"));
         }
-        self.file.write_at(data, self.position(offset as u32))
+        self.file.write_at(data, directory.position(offset as u32))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -199,7 +232,7 @@ impl DiskFile for CompressedFile {
 
     /// A file that was cut off stands for a segment that is shorter by at least as much.
     fn len(&self) -> io::Result<u64> {
-        let missing = self.position(self.directory.segment_bytes).saturating_sub(self.file.len()?);
+        let missing = self.directory()?.position(self.segment_bytes).saturating_sub(self.file.len()?);
         Ok(self.segment_bytes().saturating_sub(missing))
     }
 }

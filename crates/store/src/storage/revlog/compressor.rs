@@ -154,7 +154,7 @@ impl Compression {
             let length = copy.read_at(&mut piece, offset)?;
             found = crc32c::crc32c_append(found, &piece[..length]);
         }
-        Ok(found == checksum && copy.wrong_ends(self.segment.id()).is_empty())
+        Ok(found == checksum && copy.wrong_ends(self.segment.id())?.is_empty())
     }
 }
 

@@ -67,34 +67,65 @@ impl RevLog {
     }
 }
 
-impl Opening {
-    /// Opens the first segments of a checkpoint by their description, and returns their fingerprints. Returns `None` if
-    /// the description is of other segments, or if a file is not complete. The log is then unusable.
-    pub(crate) fn open_described(&mut self, description: &[u8], references: &[SegmentRef]) -> Option<Vec<Fingerprint>> {
-        let mut reader = Reader { bytes: description, position: 0 };
+/// What an index file says about the segments that it covers.
+pub(crate) struct Description {
+    segments: Vec<Described>,
+}
+
+/// What an index file says about one segment.
+struct Described {
+    fingerprint: Fingerprint,
+    records_end: u32,
+    dead_bytes: u64,
+    span: Span,
+}
+
+impl Description {
+    /// Reads what [`RevLog::describe_sealed`] wrote. Returns `None` unless it describes the first of `references`.
+    pub(crate) fn decode(bytes: &[u8], references: &[SegmentRef]) -> Option<Self> {
+        let mut reader = Reader { bytes, position: 0 };
         let covered = references.get(..usize::try_from(reader.varint()?).ok()?)?;
 
-        let mut fingerprints = Vec::with_capacity(covered.len());
-        for reference in covered {
+        let decode_next = |reference: &SegmentRef| {
             let fingerprint = fingerprint(reference);
             if reader.take(fingerprint.len())? != fingerprint {
                 return None;
             }
-            fingerprints.push(fingerprint);
-
             let records_end = u32::try_from(reader.varint()?).ok().filter(|&end| end >= HEADER_BYTES)?;
-            let dead = DeadRecords::decode(&reference.dead_offsets, reader.varint()?)?;
-            let span = Span::decode(&mut reader)?;
-            let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length).ok()?;
+            Some(Described { fingerprint, records_end, dead_bytes: reader.varint()?, span: Span::decode(&mut reader)? })
+        };
+        Some(Self { segments: covered.iter().map(decode_next).collect::<Option<_>>()? })
+    }
+
+    /// Returns the fingerprints of the covered segments, in the order of the log.
+    pub(crate) fn fingerprints(&self) -> Vec<Fingerprint> {
+        self.segments.iter().map(|segment| segment.fingerprint).collect()
+    }
+
+    /// Returns the newest main revision in the covered segments, or 0 if they have no records.
+    pub(crate) fn last_main(&self) -> i64 {
+        self.segments.iter().map(|segment| segment.span.last_main()).max().unwrap_or(0)
+    }
+}
+
+impl Opening {
+    /// Opens the segments that `description` covers. `references` must be those that it was decoded with. Returns `None`
+    /// if a file is not complete. The log is then unusable.
+    pub(crate) fn open_described(&mut self, description: &Description, references: &[SegmentRef]) -> Option<()> {
+        for (described, reference) in description.segments.iter().zip(references) {
+            let dead = DeadRecords::decode(&reference.dead_offsets, described.dead_bytes)?;
+            let segment = Segment::open_lazily(&*self.disk, &self.folder, reference.id, reference.length)?;
             if segment.written() != reference.length {
                 return None;
             }
 
-            self.last = Revision { main: span.last_main(), sub: 0 };
-            segment.set_records(span, records_end, true, Contents::named(&reference.contents));
+            let contents = Contents::named(&reference.contents);
+            segment.set_records(described.span.clone(), described.records_end, true, contents);
             self.dead.insert(reference.id, dead);
             self.sealed.push(segment);
         }
-        Some(fingerprints)
+
+        self.last = Revision { main: description.last_main(), sub: 0 };
+        Some(())
     }
 }

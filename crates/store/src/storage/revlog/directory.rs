@@ -8,7 +8,9 @@
 //!        | frames u32 | dictionary | for each frame: start u32, end u32, stored end u32 | zeros
 //! ```
 
+use super::header::HEADER_BYTES;
 use crate::kv::encode::u32_at;
+use std::ops::Range;
 
 const MAGIC: [u8; 4] = *b"QDIR";
 /// The length of the fields before the dictionary.
@@ -49,6 +51,27 @@ impl Directory {
     /// Returns the length that the first `HEAD_BYTES` of a directory announce.
     pub(super) fn announced_bytes(head: &[u8]) -> u32 {
         u32_at(head, 8)
+    }
+
+    /// Returns the length of the segment that the first `HEAD_BYTES` of a directory announce.
+    pub(super) fn announced_segment_bytes(head: &[u8]) -> u32 {
+        u32_at(head, 12)
+    }
+
+    /// Returns the position in the file of the segment's byte at `offset`, which must not lie inside a frame.
+    pub(super) fn position(&self, offset: u32) -> u64 {
+        u64::from(HEADER_BYTES) + u64::from(self.encoded_bytes) + u64::from(self.stored_offset(offset))
+    }
+
+    /// Returns where the file has the checksums of the payloads, including the checksum of that list.
+    pub(super) fn checksums_place(&self) -> Range<u64> {
+        let start = self.position(self.segment_bytes);
+        start..start + 4 * (u64::from(self.records) + 1)
+    }
+
+    /// Returns the length of the whole file.
+    pub(super) fn file_bytes(&self) -> u64 {
+        self.checksums_place().end + u64::from(self.encoded_bytes) + 4
     }
 
     /// Returns where the segment's byte at `offset` is stored. The offset must not lie inside a frame.
@@ -95,7 +118,7 @@ impl Directory {
         };
         let directory = Self {
             encoded_bytes,
-            segment_bytes: u32_at(head, 12),
+            segment_bytes: Self::announced_segment_bytes(head),
             records: u32_at(head, 16),
             dictionary: dictionary.to_vec(),
             frames: entries.iter().map(frame).collect(),

@@ -109,18 +109,11 @@ impl Opening {
     /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
     fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
-        let is_complete = segment.written() == reference.length;
-        let footer = if is_complete { read_footer(&segment)? } else { None };
-        let footer = match footer {
-            Some(footer) => footer,
-            None => rebuild_footer(&segment, reference)?,
-        };
+        let mut walk = FooterWalk::begin(segment.clone(), reference)?;
+        walk.step(usize::MAX, &mut self.last, visit)?;
 
-        let mut dead = Deaths::of(&segment, reference)?;
-        let span = self.visit_footer(&segment, &footer, &mut dead, visit)?;
-
-        self.take_deaths(&segment, dead)?;
-        segment.set_records(span, footer.records_end, true, Contents::named(&reference.contents));
+        self.take_deaths(&segment, walk.dead)?;
+        segment.set_records(walk.span, walk.footer.records_end, true, Contents::named(&reference.contents));
         Ok(segment)
     }
 
@@ -155,7 +148,7 @@ impl Opening {
                 length: record.bytes.len() as u32,
                 author_bytes: record.parts.author_bytes(),
             };
-            self.visit(&segment, record.parts.revision, location, &fields, &mut dead, visit)?;
+            visit_record(&segment, &mut self.last, record.parts.revision, location, &fields, &mut dead, visit)?;
         }
 
         self.take_deaths(&segment, dead)?;
@@ -170,61 +163,89 @@ impl Opening {
         self.dead.insert(segment.id(), dead.met);
         Ok(())
     }
+}
 
-    fn visit_footer(
+/// Reads the records of a sealed segment from its footer, in as many steps as the caller likes.
+pub(crate) struct FooterWalk {
+    segment: Arc<Segment>,
+    footer: Footer,
+    cursor: FooterCursor,
+    /// The number of entries that were read so far.
+    count: u32,
+    span: Span,
+    dead: Deaths,
+}
+
+impl FooterWalk {
+    /// Reads the footer. A damaged footer is first rebuilt from the records.
+    pub(crate) fn begin(segment: Arc<Segment>, reference: &SegmentRef) -> Result<Self, DiskError> {
+        let is_complete = segment.written() == reference.length;
+        let footer = if is_complete { read_footer(&segment)? } else { None };
+        let footer = match footer {
+            Some(footer) => footer,
+            None => rebuild_footer(&segment, reference)?,
+        };
+
+        let dead = Deaths::of(&segment, reference)?;
+        Ok(Self { segment, footer, cursor: FooterCursor::new(HEADER_BYTES), count: 0, span: Span::default(), dead })
+    }
+
+    /// Reads up to `entries_max` entries, and passes the live ones to `visit`. Returns whether entries are left. `last` is
+    /// the revision of the previous record in the log, and is kept up to date. After an error the walk is unusable.
+    pub(crate) fn step(
         &mut self,
-        segment: &Segment,
-        footer: &Footer,
-        dead: &mut Deaths,
+        entries_max: usize,
+        last: &mut Revision,
         visit: &mut Tell<'_>,
-    ) -> Result<Span, DiskError> {
+    ) -> Result<bool, DiskError> {
+        let Self { segment, footer, cursor, count, span, dead } = self;
         let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
-        let mut span = Span::default();
-        let mut cursor = FooterCursor::new(HEADER_BYTES);
-        let mut count = 0;
-        while !cursor.is_at_end(&footer.entries) {
+
+        for _ in 0..entries_max {
+            if cursor.is_at_end(&footer.entries) {
+                let fits = cursor.offset() == footer.records_end && *count == footer.count;
+                return if fits { Ok(false) } else { Err(broken()) };
+            }
+
             let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
             span.push(entry.revision.main, entry.offset);
-            let location = entry.location(segment.id());
-            self.visit(segment, entry.revision, location, &entry.fields, dead, visit)?;
-            count += 1;
+            visit_record(segment, last, entry.revision, entry.location(segment.id()), &entry.fields, dead, visit)?;
+            *count += 1;
         }
-
-        if cursor.offset() != footer.records_end || count != footer.count {
-            return Err(broken());
-        }
-        Ok(span)
+        Ok(true)
     }
+}
 
-    fn visit(
-        &mut self,
-        segment: &Segment,
-        revision: Revision,
-        location: Location,
-        fields: &KeyFields<'_>,
-        dead: &mut Deaths,
-        visit: &mut Tell<'_>,
-    ) -> Result<(), DiskError> {
-        if revision <= self.last {
-            let (found, last) = (revision, self.last);
-            let what = format!("revision {}.{}, expected one above {}.{}", found.main, found.sub, last.main, last.sub);
-            return Err(segment.corrupt(location.offset.into(), what));
-        }
-        self.last = revision;
-
-        if dead.meet(location) {
-            return Ok(());
-        }
-        visit(LoadedEntry {
-            key: fields.key,
-            revision,
-            create_revision: fields.create_revision,
-            version: fields.version,
-            lease: fields.lease,
-            location,
-        });
-        Ok(())
+/// Checks that a record is newer than the one before, whose revision is `last`, and passes it to `visit` unless it is
+/// dead.
+fn visit_record(
+    segment: &Segment,
+    last: &mut Revision,
+    revision: Revision,
+    location: Location,
+    fields: &KeyFields<'_>,
+    dead: &mut Deaths,
+    visit: &mut Tell<'_>,
+) -> Result<(), DiskError> {
+    if revision <= *last {
+        let what =
+            format!("revision {}.{}, expected one above {}.{}", revision.main, revision.sub, last.main, last.sub);
+        return Err(segment.corrupt(location.offset.into(), what));
     }
+    *last = revision;
+
+    if dead.meet(location) {
+        return Ok(());
+    }
+    visit(LoadedEntry {
+        key: fields.key,
+        revision,
+        create_revision: fields.create_revision,
+        version: fields.version,
+        lease: fields.lease,
+        location,
+    });
+    Ok(())
 }
 
 /// The records of one segment that the checkpoint lists as dead.

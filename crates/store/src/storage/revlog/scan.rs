@@ -198,7 +198,7 @@ pub(crate) fn has_only_broken_footer(disk: &dyn Disk, folder: &str, reference: &
 pub(crate) fn has_broken_directory(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
     let file =
         Segment::open(disk, folder, reference.id, reference.length).ok().and_then(|segment| segment.compressed());
-    file.is_some_and(|file| !file.wrong_ends(reference.id).is_empty())
+    file.is_some_and(|file| file.wrong_ends(reference.id).is_ok_and(|ends| !ends.is_empty()))
 }
 
 /// Reads a whole segment file, and verifies every record and that the footer matches the records.

@@ -159,6 +159,21 @@ impl Segment {
         Ok(segment)
     }
 
+    /// Opens a file like [`Self::open`], but leaves the directory of a compressed file unread if the file looks complete.
+    /// Returns `None` if the file cannot be opened.
+    pub(super) fn open_lazily(disk: &dyn Disk, folder: &str, id: u32, length: u64) -> Option<Arc<Self>> {
+        let path = segment_path(folder, id);
+        let file = disk.open(&path).ok()?;
+        let header = read_unless_lost(&*file, 0, HEADER_BYTES as usize).ok()?;
+
+        if header.is_some_and(|header| header == encode_header_of(id, COMPRESSED_VERSION))
+            && let Some(file) = CompressedFile::open_lazily(file, length.try_into().ok()?).ok()?
+        {
+            return Some(Self::new(id, path, File::Compressed(Arc::new(file)), length, Vec::new()));
+        }
+        Self::open(disk, folder, id, length).ok()
+    }
+
     fn open_compressed(id: u32, path: String, file: Arc<dyn DiskFile>, length: u64) -> Result<Arc<Self>, DiskError> {
         let Some(file) = CompressedFile::open(file).map_err(|error| DiskError::io(&path, error))? else {
             return Err(DiskError::corrupt(
@@ -234,6 +249,11 @@ impl Segment {
     /// Returns what is known about damage to the file.
     pub(crate) fn condition(&self) -> &Condition {
         &self.condition
+    }
+
+    /// Returns whether the file is known to be so damaged that replacing single records cannot repair it.
+    pub(crate) fn is_beyond_repair(&self) -> bool {
+        self.condition.is_foreign() || self.compressed().is_some_and(|file| file.is_lost())
     }
 
     /// Records that the file was deleted.

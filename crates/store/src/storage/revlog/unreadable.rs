@@ -11,7 +11,17 @@ const EIO: i32 = 5;
 
 /// Returns whether the error means that the disk has lost the bytes that were asked for.
 pub(super) fn is_bad_block(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(EIO)
+    error.raw_os_error() == Some(EIO) || error.get_ref().is_some_and(|inner| inner.is::<Lost>())
+}
+
+/// Damage that makes a whole file unreadable, although the disk can read its blocks.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Lost(&'static str);
+
+/// Returns an error that counts as a bad block, for the given reason.
+pub(super) fn lost(reason: &'static str) -> io::Error {
+    io::Error::other(Lost(reason))
 }
 
 /// Reads `length` bytes at `offset`. Returns `None` if the file ends before them, or if they lie in a bad block.
