@@ -29,7 +29,8 @@ pub enum CallError {
     LevelTooLow {
         /// The feature level that the command needs.
         needed: FeatureLevel,
-        /// Text that names the members that keep the feature level low, each preceded by a semicolon. May be empty.
+        /// The end of the error message, which names the members that prevent a higher feature level. Each has a clause
+        /// such as `; m2 runs 0.2.0`. The text may be empty.
         obstacles: Box<str>,
     },
 }

@@ -1,9 +1,9 @@
 //! The interface through which all services of the client port reach the replicated store.
 //!
-//! A [`MemberHandle`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It registers
-//! each caller in the tables of `waiting`, posts the request to the node's mailbox, and waits for the result. Commands
-//! and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of gRPC or
-//! HTTP.
+//! A [`MemberHandle`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It
+//! registers each caller in the tables of `waiting`, posts the request to the node's mailbox, and waits for the result.
+//! Commands and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of
+//! gRPC or HTTP.
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
@@ -39,8 +39,8 @@ use tokio::sync::{Notify, oneshot, watch};
 const CALL_MS: u64 = 5_000;
 /// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// How long before its timeout a call stops waiting for a leader, in ms. The client then gets the error "no leader"
-/// instead of a timeout. The margin shrinks if the wait would otherwise be shorter than `LEADERLESS_MS_MIN`.
+/// A call stops waiting for a leader this many ms before it would time out. So the client gets the error "no leader"
+/// instead of a timeout. A call still waits for at least `LEADERLESS_MS_MIN`.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;

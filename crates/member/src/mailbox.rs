@@ -68,8 +68,8 @@ impl Mailbox {
         self.with(|state| state.inputs.push(input));
     }
 
-    /// Posts an input that reports the store's progress. It wakes the node only if the node waits for such progress
-    /// ([`Self::set_awaits_applied`]). Otherwise the node takes the input with its next turn.
+    /// Posts an input that reports the store's progress. This wakes the node thread only if the node waits for such
+    /// progress ([`Self::set_awaits_applied`]). Otherwise the input stays queued until the thread next wakes up.
     pub fn post_quietly(&self, input: Input) {
         let mut state = self.state.lock();
         state.inputs.push(input);
@@ -80,9 +80,11 @@ impl Mailbox {
         }
     }
 
-    /// Records whether reads or commands in the node wait for the store to apply more entries. The node thread calls
-    /// this before it sleeps. It never sleeps while the mailbox holds an input, so it misses no progress that was
-    /// posted before this call.
+    /// Records whether reads or commands in the node wait for the store to apply more entries. If they do,
+    /// [`Self::post_quietly`] wakes the node thread.
+    ///
+    /// The node thread sets this flag before it sleeps. An input that was posted before the flag was set is not missed,
+    /// because the thread never falls asleep while the mailbox holds an input.
     pub fn set_awaits_applied(&self, awaits: bool) {
         self.state.lock().awaits_applied = awaits;
     }
@@ -92,8 +94,8 @@ impl Mailbox {
         self.with(|state| state.commands.extend(commands));
     }
 
-    /// Records that the caller of a command has stopped waiting. This does not wake the node, because it matters only
-    /// while commands wait for a leader.
+    /// Records that the caller of a command has stopped waiting, so that the node stops trying to replicate the
+    /// command. That is not urgent, so this method does not wake the node thread.
     pub fn give_up(&self, id: u64) {
         self.state.lock().given_up.push(id);
     }
@@ -141,7 +143,8 @@ impl Mailbox {
         let found = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
         std::mem::swap(&mut state.inputs, &mut turn.inputs);
         std::mem::swap(&mut state.commands, &mut turn.commands);
-        // Append instead of swapping. These ids do not end the wait, so `turn` may hold some from the previous call.
+        // Append instead of swapping, because `turn` may already hold ids. `take` calls this method repeatedly with the
+        // same `turn` until it finds work, and these ids do not count as work.
         turn.given_up.append(&mut state.given_up);
         state.peer_bytes = 0;
         turn.is_stopped = state.is_stopped;

@@ -2,15 +2,16 @@
 //!
 //! A client thread runs its tasks in the order in which they became ready. If thousands of range requests are ready
 //! together, and each builds its reply at once, later calls wait for seconds. So large work runs in rounds. A round
-//! ends with the reply that takes it past `ROUND_BYTES`, and all other ready tasks run before the next round starts.
+//! ends as soon as its work adds up to `ROUND_BYTES`. All other ready tasks run before the next round starts.
 //!
-//! Work is measured in bytes of a reply. Decompressing and decoding a request count as the number of reply bytes that
-//! take the same time to build.
+//! Work is measured in reply bytes. Other work, such as decompressing or decoding a request, is converted to that unit:
+//! it counts as the size of a reply that would take equally long to build.
 //!
 //! Until a round is used up, no caller waits, and only a counter is updated. After that, callers wait in one queue per
-//! connection, and a scheduler task admits them from each queue in turn.
+//! connection. A scheduler task visits the queues in round-robin order, and admits one caller at each visit. That
+//! admission is called the caller's turn.
 //!
-//! While a connection floods the member beside a modest one ([`crate::floods`]), rounds are much shorter.
+//! Rounds are much shorter while one connection floods the member and another has a light load ([`crate::floods`]).
 
 use crate::floods;
 use parking_lot::Mutex;
@@ -21,34 +22,35 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use tokio::sync::oneshot;
 
-/// The amount of work in one round, which takes less than a millisecond. Smaller rounds cost more than they help: each
-/// round ends with a poll of the sockets, and connections then read and write in smaller batches.
+/// The amount of work in one round, in reply bytes. This much work takes less than a millisecond. Smaller rounds would
+/// reduce throughput: the thread polls its sockets after each round, so connections would read and write in smaller
+/// batches.
 const ROUND_BYTES: u64 = 1 << 20;
 
-/// The amount of work in one round while a flood has a modest neighbour, whose calls then wait for little more than one
-/// piece of a reply.
+/// The amount of work in one round while one connection floods the member and another has a light load. A call on the
+/// lightly loaded connection then waits only about as long as it takes to build one piece of a long reply.
 const CROWDED_ROUND_BYTES: u64 = 32 << 10;
 
-/// Size from which work counts as large. Smaller work costs less than the fixed overhead of its call.
+/// Work of at least this many reply bytes counts as large. Smaller work costs less than the fixed overhead of a call.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 thread_local! {
     static TURNS: Arc<Turns> = Arc::default();
 }
 
-/// Returns whether large work has to wait for a turn on this thread.
+/// Returns whether this thread has used up a round's budget of work, so that callers of [`next`] have to wait.
 pub fn are_taken() -> bool {
     TURNS.with(|turns| turns.are_taken())
 }
 
-/// Waits until the connection may do work that can be large. The caller must report the work to [`made`] before its
-/// next `await`.
+/// Waits until this thread's scheduler lets `connection` do expensive work, such as building a large reply. The caller
+/// must then do the work and report its size to [`made`] before the caller's next `await`.
 pub fn next(connection: u32) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next(connection))
 }
 
-/// Like [`next`], but for one piece of a long reply. If the reply `is_begun`, the piece goes to the front of its
-/// connection's queue, because the client cannot use the reply until it is complete.
+/// Like [`next`], but for building one piece of a long reply. Set `is_begun` if earlier pieces are already built. The
+/// caller then goes to the front of its connection's queue, because the client cannot use a half-built reply.
 pub fn next_piece(connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next_in_line(connection, is_begun))
 }
@@ -68,8 +70,8 @@ struct Turns {
 
 #[derive(Debug, Default)]
 struct Lines {
-    /// The queues of waiting callers, by connection number. No queue is empty. The bound on calls limits their total
-    /// length.
+    /// The queues of waiting callers, by connection number. Empty queues are removed. The queues need no size limit,
+    /// because [`crate::load`] limits the number of calls in progress.
     waiting: BTreeMap<u32, VecDeque<oneshot::Sender<()>>>,
     /// The connection that had the last turn.
     last: u32,
@@ -102,8 +104,8 @@ impl Turns {
         self.next_in_line(connection, false)
     }
 
-    /// Waits for a turn. A reply that is already begun holds memory, so it goes before the new work of the same
-    /// connection.
+    /// Waits until the scheduler admits the caller. If `is_begun` is set, the caller goes to the front of its
+    /// connection's queue, because its half-built reply already occupies memory.
     fn next_in_line(self: &Arc<Self>, connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
         let turn = self.are_taken().then(|| self.line_up(connection, is_begun));
         async move {
@@ -141,8 +143,8 @@ impl Turns {
             // Let all ready tasks run first, including those that new data on the sockets wakes.
             tokio::task::yield_now().await;
             if floods::is_crowded() {
-                // A new call passes through several tasks, each of which wakes the next. The first yield ends when the
-                // first of them has run, and this one when all have.
+                // Yield again, so that a newly arrived call does not wait for another round. Such a call passes through
+                // several tasks, each of which wakes the next. One yield lets only the first task run.
                 tokio::task::yield_now().await;
             }
 

@@ -5,8 +5,8 @@
 //! its own write.
 //!
 //! A checkpoint starts after `CHECKPOINT_BYTES` of changes, after `--snapshot-count` entries, or when background work
-//! waits for one. The entry count is at least `CHECKPOINT_ENTRIES_MIN`, because etcd's
-//! tests set the flag to 1, and an fsync for every entry would be useless.
+//! needs a checkpoint to continue. A `--snapshot-count` below `CHECKPOINT_ENTRIES_MIN` is raised to that minimum.
+//! etcd's tests set the flag to 1, which would otherwise cost a useless fsync for every entry.
 //!
 //! A separate thread (`checkpoints`) writes the checkpoint. The apply thread waits for it only if another
 //! `UNSAVED_BYTES_MAX` of changes accumulate in the meantime. This bounds how much of the log a restart has to replay.
@@ -39,21 +39,23 @@ use tokio::sync::oneshot;
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// If this many bytes change while a checkpoint is being written, the apply thread waits for the checkpoint.
 const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
-/// A running compaction triggers a checkpoint when obsolete files exceed this size, so that they can be deleted.
+/// Files that a compaction has made obsolete can be deleted only after a checkpoint. When their total size exceeds
+/// this, a checkpoint starts even though the compaction is still running.
 const RETIRED_BYTES: u64 = 256 << 20;
 /// Lower limit for `--snapshot-count`. Other triggers can still cause a checkpoint after fewer entries.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
 /// Idle time after which the apply thread checks whether the store has anything to compact.
 const QUIET: Duration = Duration::from_millis(20);
-/// Pause between two pieces of the memory that is returned to the system after a compaction. The kernel of a virtual
-/// machine reports free memory to the host, and stalls for about a millisecond per megabyte. Returning all memory at
-/// once would delay every call.
+/// The memory of compacted versions is returned to the operating system in portions, with this pause between them.
+/// Returning it all at once would delay every call in a virtual machine: the guest kernel reports freed memory to the
+/// host, and blocks for about a millisecond per megabyte while it does so.
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(100);
-/// Minimum size of a piece of memory that is returned to the system.
+/// After a compaction, memory is returned to the operating system in portions of at least this size.
 const GIVE_BACK_BYTES_MIN: usize = 512 << 10;
-/// A piece is at least the remaining freed memory divided by this number, so that large amounts go in larger pieces.
+/// After a compaction, memory is returned to the operating system in portions. Each portion is the remaining amount
+/// divided by this number, but at least `GIVE_BACK_BYTES_MIN`. So a large amount is returned faster.
 const GIVE_BACK_PIECES: usize = 1_800;
-/// Callers get their replies when this many outcomes have accumulated, even if more entries wait.
+/// While a long run of entries is applied, replies are sent whenever this many have accumulated.
 const ANSWERS_MAX: usize = 512;
 
 /// The state of the apply thread.
@@ -77,11 +79,12 @@ pub(crate) struct ApplyThread {
     pub entries_since_checkpoint: u64,
     /// Whether the next checkpoint starts without waiting for more entries.
     pub is_checkpoint_wanted: bool,
-    /// The running compaction, if this process applied its command.
+    /// Measurements of the running compaction. `None` if no compaction runs, or if this process did not apply the
+    /// command that started it.
     pub compaction: Option<CompactionRun>,
     /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
-    /// Whether the log has said that the disk is too full to rewrite files, and that has not changed since.
+    /// Whether the disk was too full to rewrite files at the last check. This prevents repeating the warning about it.
     pub lacks_room: bool,
     /// Paces the steps of compaction.
     pub pace: Pace,
@@ -160,8 +163,8 @@ impl ApplyThread {
                 }
             }
 
-            // The task may have created compaction work. Overdue steps run even if more tasks wait, so that load cannot
-            // starve compaction.
+            // The task may have created compaction work. If a step of compaction is overdue, run it even though more
+            // tasks may be waiting. Otherwise a steady load would starve compaction.
             if upkeep == Upkeep::Nothing {
                 upkeep = Upkeep::Unknown;
             }
@@ -173,8 +176,8 @@ impl ApplyThread {
         }
 
         self.await_checkpoint();
-        // A quarantined store is never made durable. The next start detects the problem again, by the alarm or by the
-        // checksum.
+        // A quarantined store holds data that cannot be trusted, so it gets no final checkpoint. The next start detects
+        // the damage again, from the CORRUPT alarm or from a failed checksum.
         if !self.apply_loop.is_quarantined() {
             or_die(self.apply_loop.store.close(), "cannot write the last checkpoint");
         }
@@ -191,7 +194,8 @@ impl ApplyThread {
         upkeep_at.into_iter().chain(give_back_at).min()
     }
 
-    /// Releases the next piece of freed memory to the operating system, if the pause since the last piece has passed.
+    /// Returns one portion of the memory of compacted versions to the operating system. Does nothing until
+    /// `GIVE_BACK_PAUSE` has passed since the previous portion.
     fn give_back(&mut self) {
         let spent_bytes = self.apply_loop.store.spent_bytes();
         if spent_bytes == 0 {
@@ -236,7 +240,8 @@ impl ApplyThread {
             self.report_rewritten();
         }
 
-        // Work that is still going on would soon need another checkpoint, so it gets one only to free much space.
+        // Obsolete files can be deleted only after a checkpoint. Normally that checkpoint waits until compaction is
+        // finished, because further steps would soon need another one. It starts earlier if it frees much space.
         let store = &self.apply_loop.store;
         let is_due =
             if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.retired_bytes() > RETIRED_BYTES };
@@ -247,7 +252,8 @@ impl ApplyThread {
         upkeep
     }
 
-    /// Tells the log and the callers of a defragmentation whether all dead space was freed.
+    /// Replies to the callers that wait for a defragmentation, and tells them whether all dead space was freed. Logs a
+    /// warning if the disk is too full for that. Does nothing while the disk is only temporarily short of space.
     fn report_rewritten(&mut self) {
         let lacks_room = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
@@ -266,7 +272,7 @@ impl ApplyThread {
         }
     }
 
-    /// Gives the compress thread its next segment, if it is free and a segment is ready.
+    /// Sends the next segment to the compress thread, if that thread is idle and a segment is ready for compression.
     fn begin_compression(&mut self) {
         if self.apply_loop.is_at_rest()
             && let Some(task) = self.apply_loop.store.begin_compression()
@@ -334,7 +340,8 @@ impl ApplyThread {
                     "feature-level" = level.0,
                     "raised the cluster's feature level: older releases cannot take part"
                 );
-                // An older release refuses to open the data folder only when a checkpoint records the new level.
+                // Write a checkpoint soon. An older release must refuse to open this data folder, but it sees the new
+                // level only after a checkpoint has recorded it.
                 self.is_checkpoint_wanted = true;
             }
             if outcome.members_changed {
@@ -365,8 +372,8 @@ impl ApplyThread {
         }
     }
 
-    /// Reports the applied entries to the node, and then replies to the callers. In this order, a client that was just
-    /// granted a lease finds that the node already knows the lease.
+    /// Reports the applied entries to the node, and then replies to the callers. The order matters: if a client is
+    /// granted a lease and renews it at once, the node must already know that lease.
     fn report_applied(&mut self, leases: Vec<LeaseChange>, answers: &mut Vec<(u64, Result<Reply, CallError>)>) {
         self.report_news();
         if let Some(index) = self.apply_loop.take_reached() {
@@ -409,11 +416,11 @@ impl ApplyThread {
         took
     }
 
-    /// Updates the peer connections to match the member table. `before` is the previous table, from which the changes
-    /// are logged.
+    /// Updates the peer connections to match the member table. If the previous table is given in `before`, also logs
+    /// the differences.
     ///
-    /// A member that finds itself removed keeps running until another member confirms the removal (see `peer`). At that
-    /// point a remaining member has applied the removal.
+    /// This method does not stop a member that finds itself removed. Such a member keeps running at least until a peer
+    /// confirms the removal (see `peer`), which proves that the peer has applied the removal too.
     fn follow_members(&self, before: Option<&[Member]>) {
         let reader = self.apply_loop.store.reader();
         let members = reader.members();

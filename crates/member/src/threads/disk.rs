@@ -82,7 +82,7 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbo
             mailbox.post(Input::Persisted { number });
         }
 
-        // Set the hold first, so that the truncation keeps the files that a backup needs.
+        // Tell the log which files a backup needs before truncating it, so that the truncation keeps those files.
         if let Some((from, bytes_max)) = hold {
             or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }

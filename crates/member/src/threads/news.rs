@@ -10,7 +10,8 @@ use std::time::Instant;
 impl ApplyThread {
     fn notify_node(&mut self, input: Input) {
         match input {
-            // This input comes with every change of the v2 tree. It is not urgent, so it need not wake the node.
+            // Every change to the keys of etcd's v2 API produces this input. It is not urgent, so it need not wake the
+            // node.
             Input::V2Time(time_ns) => {
                 self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);
@@ -63,7 +64,7 @@ impl ApplyThread {
                     );
                     self.metrics.counts.repairs_done.increment();
                 }
-                // A mismatch of this member's own data is logged by the quarantine that follows.
+                // If this member's own data differs, `News::Quarantined` follows, and that arm logs the error.
                 News::Differs(member) if member == own_id => {}
                 News::Differs(member) => tracing::error!(
                     "alarmed-member-id" = format!("{member:x}"),

@@ -1,11 +1,11 @@
-//! The node thread runs the event loop of consensus. In each turn it passes its inputs to the node, and then carries
-//! out the node's effects in order.
+//! The node thread runs the event loop of consensus. In each iteration, called a turn, it passes its inputs to the
+//! node, and then carries out the node's effects in order.
 //!
 //! The thread waits only for its mailbox and for the next tick. So a member keeps responding to its peers even if its
-//! disk or store hangs. The node itself bounds the work that is queued for those two threads.
+//! disk thread or apply thread hangs. The node itself limits the work that it queues for those two threads.
 //!
-//! The connections to other members run on this thread, too. So a peer's message reaches the node without a wake-up of
-//! another thread, and the messages of a turn are sent at the end of that turn.
+//! The connections to other members run on this thread, too. So a peer's message reaches the node without waking
+//! another thread. Outgoing messages are sent together at the end of each turn.
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::mailbox::{Mailbox, Turn};
@@ -24,12 +24,13 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of ticks in one turn. A process that was suspended for a long time must not conclude from its own
-/// pause that the other members are gone.
+/// Maximum number of Raft ticks in one iteration of the event loop. Further overdue ticks are skipped. Otherwise a
+/// process that resumes after a long suspension would run all missed ticks, and conclude that its peers are gone.
 const TICKS_MAX: u32 = 3;
 
-/// Number of ticks by which a follower may delay its timer when it has just heard from its leader. The leader's next
-/// message normally wakes the follower sooner, and an election timeout is longer than this delay.
+/// Number of ticks by which a follower may postpone its next tick after a message from its leader. This saves timer
+/// wake-ups, because the leader's next message normally wakes the follower sooner. The delay is safe because it is
+/// shorter than an election timeout.
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
 /// The state of the node thread.
@@ -57,8 +58,9 @@ impl NodeThread {
         let mut next_tick = Instant::now() + self.tick;
         // Id of the leader if that is another member, or else 0.
         let mut leader = 0;
-        // Whether the last turn had a message from the leader. If so, the next tick is handled together with the
-        // leader's next message, so that an idle follower wakes once per tick and not twice.
+        // Whether the previous iteration received a message from the leader. If so, the thread postpones its next tick
+        // until the leader's next message wakes it, but by at most `LED_TICKS`. An idle follower then wakes once per
+        // tick, not twice.
         let mut heard_leader = false;
 
         loop {
@@ -87,8 +89,8 @@ impl NodeThread {
                 self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut turn.given_up)));
             }
 
-            // Ticks come after the messages, so that a leader whose message has already arrived does not count as
-            // silent.
+            // Handle the ticks after the messages. Otherwise a tick could start an election although a message from the
+            // leader has already arrived.
             let mut ticks = 0;
             while next_tick <= now && ticks < TICKS_MAX {
                 self.node.handle(now_ms, Input::Tick);
@@ -119,7 +121,8 @@ impl NodeThread {
                 self.mailbox.set_awaits_applied(awaits_applied);
             }
 
-            // Raft accepts a snapshot in the turn in which it arrives, or never.
+            // Discard a received snapshot that Raft has not accepted. Raft decides at once, so it will not ask for the
+            // snapshot later.
             if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
                 self.snapshots.discard_arrived();
             }

@@ -1,8 +1,8 @@
-//! Paces background work, such as compaction, so that it delays callers little.
+//! Paces background work, such as compaction, to keep the delay for client calls small.
 //!
-//! The work runs in short steps, because a caller that arrives during a step has to wait for its end. While callers are
-//! active, a rest follows each step. On few cores the rests give other threads time to run, and keep this thread from
-//! using up its time slice just before a caller arrives.
+//! The work runs in short steps, because a caller that arrives during a step has to wait until the step ends. While
+//! callers are active, the thread rests after each step. On a machine with few cores, the rests let other threads run.
+//! They also keep the working thread from using up its time slice just before a caller needs it.
 //!
 //! [`Pace`] only computes when the next step may start and how large it may be. The thread that has the work runs the
 //! steps.
@@ -58,9 +58,9 @@ impl Pace {
         self.next = now;
     }
 
-    /// Records a finished step, and adapts the step size to the target duration. While callers are active, the
-    /// following rest lasts as long as the step did. So if other threads preempt this thread, both the step and the
-    /// rest get longer.
+    /// Records a finished step, and adjusts the step size so that steps take about `STEP`. While callers are active,
+    /// the next step starts only after a rest as long as this step took. So the work slows down on a busy machine: a
+    /// step that other threads preempt takes longer, and is followed by a longer rest.
     pub(crate) fn stepped(&mut self, began: Instant, now: Instant) {
         let took = now - began;
         if took > 2 * STEP {

@@ -69,11 +69,11 @@ impl ReplyBody {
 
 type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Returns an error that makes hyper reset the HTTP/2 stream. A reset is needed inside a message, because gRPC-Go would
-/// report trailers at that point as "unexpected EOF".
+/// Returns an error that makes hyper reset the HTTP/2 stream. It is used when a reply fails in the middle of a message.
+/// Trailers cannot carry the status at that point, because gRPC-Go would report "unexpected EOF" instead.
 fn reset(code: Code) -> BodyError {
-    // gRPC clients map these reasons back to status codes. REFUSED_STREAM would map to Unavailable, but it is not used
-    // because clients then retry writes.
+    // gRPC clients map each HTTP/2 reset reason back to a status code. Do not use REFUSED_STREAM for Unavailable: it
+    // makes clients retry the call, which could repeat a write.
     let reason = match code {
         Code::Canceled | Code::DeadlineExceeded => h2::Reason::CANCEL,
         Code::ResourceExhausted => h2::Reason::ENHANCE_YOUR_CALM,

@@ -7,10 +7,10 @@ use crate::grpc::status::{Code, Status};
 #[derive(Debug)]
 pub struct MessageBounds {
     bytes_max: u32,
-    /// Number of bytes of the current frame's header that have passed.
+    /// Number of bytes of the current message's frame header that were consumed so far.
     head_bytes: u8,
-    /// While the header passes, the part of the length that was read so far. After the header, the number of bytes of
-    /// the message that remain.
+    /// Number of bytes of the current message that are still to come. While the frame header is incomplete, this field
+    /// accumulates the header's length field instead.
     left: u32,
 }
 
@@ -31,7 +31,8 @@ impl MessageBounds {
         loop {
             while usize::from(self.head_bytes) < FRAME_HEAD_BYTES {
                 let Some((&byte, rest)) = bytes.split_first() else { return Ok(messages) };
-                // The first byte is the compression flag. The four bytes of the length shift it out of the `u32`.
+                // The header is one flag byte and a four-byte length. After all five bytes are shifted in, the flag has
+                // dropped out of the `u32`, and only the length remains.
                 self.left = self.left << 8 | u32::from(byte);
                 self.head_bytes += 1;
                 bytes = rest;

@@ -10,8 +10,8 @@ pub const NO_LEADER: Status = fixed(Code::Unavailable, "etcdserver: no leader");
 pub const INVALID_CLIENT_API_VERSION: Status = fixed(Code::InvalidArgument, "etcdserver: invalid client api version");
 pub const STOPPED: Status = fixed(Code::Unavailable, "etcdserver: server stopped");
 pub const NOT_FOR_LEARNERS: Status = fixed(Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
-/// Uses the text of the gRPC library, as etcd does. So the user sees the same error whether the server or the client
-/// notices the deadline first.
+/// The error for a call whose deadline has passed. As in etcd, the text is the one that a gRPC-Go client produces for
+/// its own timeout. So the user sees the same error whether the server or the client notices the deadline first.
 pub const DEADLINE_EXCEEDED: Status = fixed(Code::DeadlineExceeded, "context deadline exceeded");
 pub const KEY_NOT_PROVIDED: Status = fixed(Code::InvalidArgument, "etcdserver: key is not provided");
 pub const KEY_NOT_FOUND: Status = fixed(Code::InvalidArgument, "etcdserver: key not found");

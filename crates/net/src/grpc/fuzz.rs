@@ -1,5 +1,5 @@
-//! What clients send, damaged from seeds: no panic, and the same meaning however the bytes are cut on their way.
-//! `docs/testing.md` says more.
+//! Fuzz tests that feed randomly damaged requests to the server's parsers, using fixed seeds. No input may cause a
+//! panic. A body must give the same result regardless of how it is split into pieces. See `docs/testing.md`.
 
 use super::request::MessageReader;
 use crate::fuzz_mutate::Mutator;
@@ -44,11 +44,12 @@ fn what_the_scanner_lets_through_can_be_decoded_safely() {
         let mut bytes = if mutator.random.one_in(2) {
             mutator.mutate(sample, other)
         } else {
-            // An operation of any kind with damage inside.
+            // Build a valid transaction around one operation of a random kind, and damage only the operation's fields.
             let operation = [0x0a, 0x12, 0x1a, 0x22][mutator.random.below(4) as usize];
             within(0x12, &within(operation, &mutator.mutate(&[0x0a, 1, b'k', 0x12, 2, b'v', b'w', 0x18, 9], other)))
         };
-        // Right lengths around what is damaged, or nearly everything ends at the first of them.
+        // Nest the damaged bytes in transactions with correct length prefixes. If the prefixes were damaged too, the
+        // check would reject nearly every input at the outermost level.
         for _ in 0..mutator.random.below(12) {
             let branch = if mutator.random.one_in(2) { 0x12 } else { 0x1a };
             bytes = within(branch, &within(0x22, &bytes));
@@ -71,7 +72,7 @@ fn what_the_scanner_lets_through_can_be_decoded_safely() {
     assert!(fine > 500 && deep > 100 && broken > 1_000);
 }
 
-/// A message with the given tag around it.
+/// Encodes `bytes` as a length-delimited protobuf field with the given tag.
 fn within(tag: u8, bytes: &[u8]) -> Vec<u8> {
     let mut outer = vec![tag];
     prost::encoding::encode_varint(bytes.len() as u64, &mut outer);
@@ -102,7 +103,7 @@ impl Body for Pieces {
     }
 }
 
-/// The messages of a body and how it ends.
+/// Reads a body to its end. Returns its messages and the text of the final error, which is empty if there was no error.
 fn read(pieces: VecDeque<Bytes>) -> (Vec<Bytes>, String) {
     let mut reader = MessageReader::new(Pieces(pieces), MESSAGE_BYTES_MAX, None);
     let mut messages = Vec::new();
@@ -133,7 +134,7 @@ fn a_damaged_body_means_the_same_in_any_pieces() {
         let mut pieces = VecDeque::new();
         let mut rest = damaged;
         while !rest.is_empty() {
-            // Empty pieces, too.
+            // `count` may be 0, so that empty pieces are tested too.
             let count = mutator.random.below(rest.len().min(80) as u64 + 1) as usize;
             pieces.push_back(rest.split_to(count));
         }

@@ -27,7 +27,7 @@ const INFLATE_FACTOR: u64 = 2;
 /// Resolves when the connection may do large work on this thread. See [`turns`].
 type Turn = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
-/// A compressed message that waits for its turn to be decompressed.
+/// A compressed message that waits until the fair scheduler in [`turns`] allows it to be decompressed.
 struct Packed {
     message: Bytes,
     turn: Turn,
@@ -51,7 +51,7 @@ pub struct MessageReader<B> {
     /// The connection that is charged for the memory of the messages.
     connection: Option<Opened>,
     arriving: Option<Arriving>,
-    /// The next message, if it is compressed and waits for its turn.
+    /// The next message, if it is compressed and [`turns`] has not yet allowed its decompression.
     packed: Option<Box<Packed>>,
     /// Whether the bytes in `buffered` are already charged to the connection.
     is_rest_kept: bool,
@@ -119,7 +119,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                 return Poll::Ready(broken_off);
             }
 
-            // Read the next piece. While the reader waits for it, a partial message is charged and can time out.
+            // Read more of the body. If no data is ready, an incomplete message counts against the memory limit while
+            // the reader waits, and it fails if the rest does not arrive in time.
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
             };
@@ -174,7 +175,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         self.partial.as_deref().map_or(&self.buffered[..], |partial| &partial[..])
     }
 
-    /// Appends a received piece. Returns false if the memory bound has no room for it.
+    /// Buffers newly received bytes. Returns false if that would exceed the memory limit for requests.
     fn push(&mut self, data: Bytes) -> bool {
         self.is_rest_kept = false;
         if self.held().is_empty() {
@@ -199,9 +200,11 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         true
     }
 
-    /// Moves an incomplete message into `partial`, with capacity for `more` bytes. Returns false if the memory bound
-    /// has no room. The bytes are copied because a received piece may be a small slice of a large buffer, which the
-    /// slice would keep alive.
+    /// Copies an incomplete message into `partial`, with capacity for `more` further bytes. Returns false if that would
+    /// exceed the memory limit for requests.
+    ///
+    /// The copy is needed because the received bytes may be a small slice of a large buffer. Keeping the slice would
+    /// keep the whole buffer alive.
     fn put_aside(&mut self, more: usize) -> bool {
         let held = self.held();
         let bytes = held.len() + more;
@@ -224,8 +227,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         true
     }
 
-    /// Takes the next message from `buffered`. Returns `None` if the message is incomplete, or if it was moved to
-    /// `packed` to wait for its turn.
+    /// Takes the next message from `buffered`. Returns `None` if the message is incomplete. Also returns `None` for a
+    /// client's compressed message, which is moved to `packed` and decompressed later.
     fn take_buffered(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(length) = announced(&self.buffered) else {
             return Ok(None);
@@ -262,8 +265,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
         };
 
-        // Charge the message, and also the bytes after it. Those stay buffered for as long as the client does not read
-        // its replies.
+        // Count the message against the memory limit for requests. Also count the bytes that follow it, because they
+        // stay buffered for as long as the client leaves its replies unread.
         let message = connection.keep_request(message).ok_or(NO_ROOM)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();
@@ -278,8 +281,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         Ok(Some(message))
     }
 
-    /// Decompresses a message. For a client connection, this counts as work of the thread's round, and the result is
-    /// charged to the connection.
+    /// Decompresses a message. For a client connection, it also reports the work to the fair scheduler ([`turns`]), and
+    /// counts the decompressed bytes against the memory limit for requests.
     fn inflate(&self, message: &[u8]) -> Result<Bytes, Status> {
         let bytes_max = self.message_bytes_max as usize;
         let inflated = gzip::unpacked(message, bytes_max);

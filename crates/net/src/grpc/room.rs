@@ -1,8 +1,8 @@
 //! Limits the memory and the time that a partly received request may use.
 //!
-//! A request is charged for the bytes that have arrived, not for the length that it announces. The charge counts
-//! against the bound for requests in [`crate::load`]. If the bound has no room, the request is refused at once. A
-//! request that holds memory and stays incomplete fails after [`ARRIVAL_TIMEOUT`].
+//! A request counts against the memory limit for requests ([`crate::load`]) as its bytes arrive. The length that it
+//! announces is not reserved in advance. A request that would exceed the limit is refused at once. A request that holds
+//! memory and stays incomplete fails after [`ARRIVAL_TIMEOUT`].
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
@@ -16,7 +16,8 @@ use tokio::time::Sleep;
 /// How long a request may take to arrive completely, counted from when its first piece is buffered.
 pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A JSON value or form up to this size is not charged. The bound on calls limits the total of such small requests.
+/// A JSON request or a v2 API form of up to this size does not count against the memory limit. The total memory of such
+/// requests is still bounded, because the number of calls in progress is limited.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// The status for a request that is refused because requests already hold too much memory.
@@ -49,7 +50,8 @@ impl Arriving {
         this.is_some()
     }
 
-    /// Like [`Self::hold`], but for a JSON value or a form, which needs no permit while it is small.
+    /// Like [`Self::hold`], but for a JSON request or a v2 API form. Up to `SMALL_BYTES`, it succeeds without taking a
+    /// memory permit.
     pub fn hold_text(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         bytes <= SMALL_BYTES || Self::hold(this, connection, bytes)
     }
