@@ -30,8 +30,8 @@ pub struct NodeConfig {
     pub log_bytes_max: usize,
     /// Maximum number of commands that wait to be proposed or forwarded. Further commands are refused.
     pub waiting_max: usize,
-    /// Maximum number of waiting linearizable reads. Further reads are refused. Lease requests have a separate limit of
-    /// the same size.
+    /// Maximum number of linearizable reads that may wait in the node. Further reads are refused. The same number also
+    /// limits the waiting lease requests, which are counted separately.
     pub reads_max: usize,
     /// How many ms a command, read or lease request may wait in the node before it is refused. A request waits, for
     /// example, while there is no leader.
@@ -44,11 +44,12 @@ pub struct NodeConfig {
     /// Whether to hold an election soon after start-up. If set, a member that hears from no leader campaigns after a
     /// few ticks, instead of after a full election timeout.
     pub early_election: bool,
-    /// A number that grows with every start of the process ([`crate::wal::Wal::next_incarnation`]). It distinguishes the
-    /// commands that this process forwards from those of earlier processes.
+    /// A number that grows with every start of the process (see [`crate::wal::Wal::next_incarnation`]). This member
+    /// sends it with the commands that it forwards to the leader, to distinguish them from commands that it forwarded
+    /// before a restart.
     pub incarnation: u64,
-    /// A random id of this process. Two processes that start from copies of the same data folder have the same
-    /// `incarnation`, but they differ in this id.
+    /// A random id of this process. Unlike `incarnation`, it differs even between two processes that start from copies
+    /// of the same data folder.
     pub process: u64,
 }
 
@@ -102,23 +103,25 @@ pub enum Input {
         ticket: u64,
     },
     /// Local callers want to renew leases or to query their remaining time. The node answers with
-    /// [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`]. While the cluster is below [`FeatureLevel::V0_3`],
-    /// callers must send renewals through the log instead, with [`Input::Propose`].
+    /// [`Effect::LeaseReplies`] or [`Effect::LeasesRefused`].
+    ///
+    /// Renewing in this way needs [`FeatureLevel::V0_3`], which the cluster reaches after all members run release 0.3
+    /// or later. Until then, callers must send renewals through the log, with [`Input::Propose`].
     AskLeases(Vec<LeaseRequest>),
     /// A reading of the wall clock. The driver reports one about twice a second.
     TimeOfDay {
         /// Nanoseconds since 1970.
         unix_ns: i64,
-        /// When the wall clock was read, in ms on the driver's monotonic clock. The time that the driver passes with
-        /// each input comes from the same clock.
+        /// The time at which the wall clock was read, in ms on the monotonic clock. The driver takes the `now_ms` of
+        /// each input from the same monotonic clock.
         at_ms: u64,
-        /// When the next key of the v2 API expires, in ns since 1970, or `None` if no such key has a TTL.
+        /// The earliest expiry time of any key in etcd's v2 API, in ns since 1970, or `None` if no v2 key has a TTL.
         v2_deadline_ns: Option<i64>,
     },
-    /// The store has applied a command that the leader stamped with this time, in ns since 1970. Keys of the v2 API
-    /// expire by these timestamps, not by each member's wall clock.
+    /// The store has applied a command that carries this timestamp from the leader, in ns since 1970. Keys of etcd's v2
+    /// API expire according to these timestamps, not according to each member's own wall clock.
     V2Time(i64),
-    /// The store has reached this feature level.
+    /// The store has reached this feature level. The level says which commands and formats all members understand.
     FeatureLevel(FeatureLevel),
     /// A message arrived from another member.
     Peer {
@@ -166,7 +169,8 @@ pub enum Input {
         /// Whether the receiver got the whole snapshot.
         delivered: bool,
     },
-    /// A complete snapshot has arrived. It is verified and durable, and is stored next to the store in use.
+    /// A complete snapshot has arrived. Its files are verified and durable, but they have not replaced the current
+    /// store yet.
     SnapshotArrived {
         /// The Raft message that came with the snapshot.
         message: RaftMessage,
@@ -180,14 +184,15 @@ pub enum Input {
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is unreadable, or its data differs from that of most members. It applies no entries until another
-    /// member's store replaces it (see [`crate::apply`]). Exception: in a cluster of one member, the store stays in
-    /// use.
+    /// The store is unreadable, or its data differs from that of most members. The store applies no more entries until
+    /// a copy of another member's store replaces it (see [`crate::apply`]). If the cluster has no other member, the
+    /// broken store stays in use instead.
     StoreBroken,
-    /// A broken store that stayed in use can read all of its records again.
+    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`] for a store that
+    /// stayed in use because the cluster had no other member.
     StoreWhole,
-    /// The current list of broken records (those with a wrong checksum), which the node should fetch from other
-    /// members. An empty list means that none needs repair. The driver reports the list again after each
+    /// The records that are currently broken (have a wrong checksum). The node should fetch intact copies from other
+    /// members. An empty list means that no record needs repair. The driver reports the list again after each
     /// [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
     /// Whether the store holds a CORRUPT alarm for this member. The driver reports this at start-up, and whenever the
@@ -300,9 +305,9 @@ pub enum Effect {
         /// Index of the last entry in the member's log.
         last_index: u64,
     },
-    /// This member has a committed entry that its leader lacks. The two logs belong to different histories, for example
-    /// because only one member was restored. The member must stop: it cannot accept the leader's entries, and neither
-    /// clients nor peers may rely on it.
+    /// This member has a committed entry that its leader lacks. So the two logs have diverged, for example because only
+    /// one of the two members was restored from a backup. This member must stop, because it cannot accept the leader's
+    /// entries, and clients and peers must not rely on its data.
     LogDiffers {
         /// The first entry that is known to differ.
         index: u64,
@@ -368,8 +373,8 @@ pub enum Payload {
         /// The voters and learners after this entry, or the reason why the change was refused. Each member checks the
         /// change when it is committed, and all get the same result.
         verdict: Result<ConfState, Error>,
-        /// The encoded `Command` that requested the change. A joint-consensus change takes two entries, and this field
-        /// is empty in the second one: the leader proposes that entry without a request.
+        /// The encoded `Command` that requested the change. It is empty in the entry that ends a joint configuration,
+        /// because the leader proposes that entry on its own, without a request.
         change: Bytes,
     },
 }
@@ -390,7 +395,8 @@ pub struct NodeStatus {
     /// Whether this member's store is known to have the newest data, so that linearizable reads can skip Raft's
     /// read-index round. Two conditions must hold:
     /// - This member is the only one in the cluster.
-    /// - Its store has applied every acknowledged write, including writes that removed members acknowledged.
+    /// - Its store has applied every write that a client may have seen. That includes writes that clients saw on other
+    ///   members before those members were removed.
     pub is_newest: bool,
     /// The highest committed index known.
     pub commit: u64,

@@ -158,12 +158,14 @@ pub struct ApplyLoop<W> {
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// The reason to doubt the store, which stops the loop: the store is damaged, or its data differs from that of most
-    /// members. [`Self::conclude`] clears this field, and either stalls the loop for a repair or quarantines the store.
+    /// Why the store cannot be trusted: it is damaged, or its data differs from that of most members. While this field
+    /// is set, the loop applies no entries. [`Self::conclude`] clears the field, and then either pauses the loop until
+    /// the damage is repaired or quarantines the store.
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
-    /// Whether the node was told that the store is broken, although the store stays in use.
+    /// Whether the store was reported to the node as broken but stays in use. That happens if the cluster has no other
+    /// member that could supply a replacement.
     is_broken_in_use: bool,
     /// Tasks that arrived while `is_stalled` was set, and have not run yet.
     postponed: VecDeque<Task<W>>,
@@ -200,7 +202,8 @@ impl<W> ApplyLoop<W> {
         self.is_stalled
     }
 
-    /// Returns whether the store may be compacted and checkpointed: it is trusted, and no entry is partly applied.
+    /// Returns whether the store may be compacted and checkpointed. That is not allowed while the store is in
+    /// quarantine, while an entry is partly applied, or while [`Self::conclude`] has yet to act on a problem.
     pub fn is_at_rest(&self) -> bool {
         !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
     }
@@ -218,8 +221,8 @@ impl<W> ApplyLoop<W> {
     /// Checks the store at start-up. Tells the node whether the store holds a CORRUPT alarm for this member, and
     /// reports a broken store. The driver must call this before it applies any entry.
     ///
-    /// The node needs the alarm's state to clear an outdated alarm. A healthy store can hold one if the member
-    /// restarted just after its damaged store was replaced.
+    /// The node needs to know about the alarm so that it can clear an outdated one. For example, if the member restarts
+    /// just after its damaged store was replaced, the new store is healthy but may still hold the alarm.
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
@@ -228,7 +231,8 @@ impl<W> ApplyLoop<W> {
         } else if let Some(reason) = reader.corrupt_reason()
             && !self.has_others()
         {
-            // A member without others can still do without a file whose records in use are all readable.
+            // The store has a damaged file, and there is no other member to repair it from. If all records that the
+            // store still needs are readable, no data is lost, and `renew` makes compaction move them to new files.
             match reader.examine() {
                 Examined::Whole => self.store.renew(),
                 Examined::Wanted(_) | Examined::TooMany => self.found_broken(reason),
@@ -294,8 +298,8 @@ impl<W> ApplyLoop<W> {
         if self.is_at_rest() { self.entries.front().cloned() } else { None }
     }
 
-    /// Applies the entry that [`Self::next_entry`] returned. Returns `None` if the store is damaged and the cluster has
-    /// other members that may repair it. Without other members, damage is an error.
+    /// Applies the entry that [`Self::next_entry`] returned. Returns `Ok(None)` if the store turns out to be damaged
+    /// and other members could repair it. In a cluster of one member, damage is returned as an error.
     ///
     /// `is_awaited` takes a command's id, and returns whether a caller on this member waits for that command's result.
     pub fn apply(
@@ -320,8 +324,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Forwards the relevant parts of an entry's outcome to the node. If the outcome shows that this member's digest
-    /// (the hash of its data) differs from the majority's, no further entry is applied.
+    /// Forwards the relevant parts of an entry's outcome to the node. Also stops the loop if the outcome shows that
+    /// this member's digest (the hash of its data) differs from the majority's, unless this is the only member.
     fn report_outcome(&mut self, outcome: &Outcome) {
         if let Some((index, digest)) = outcome.digest_asked {
             self.notify_node(Input::DigestAsked { index, digest });
@@ -352,9 +356,9 @@ impl<W> ApplyLoop<W> {
         self.doubt.as_deref()
     }
 
-    /// Acts on any damage that [`Self::apply`] found. If a broken record interrupted an entry, the loop stalls until
+    /// Acts on any damage that [`Self::apply`] found. If a broken record interrupted an entry, the loop pauses until
     /// that record is repaired. For any other damage, the store goes into quarantine. The driver calls this after it
-    /// has answered the callers of the entries that were applied successfully.
+    /// has sent the results of the successfully applied entries to their callers.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
@@ -375,7 +379,8 @@ impl<W> ApplyLoop<W> {
             return self.quarantine(reason);
         }
 
-        // Other damaged files may still be readable, and can be rewritten.
+        // This damage cannot be repaired. But in other damaged files, all records that the store needs may still be
+        // readable. `renew` makes compaction move those records to new files.
         self.store.renew();
         if !std::mem::replace(&mut self.is_broken_in_use, true) {
             self.news.push(News::BrokenAlone(reason));
@@ -418,8 +423,8 @@ impl<W> ApplyLoop<W> {
 
     /// Finishes a repair. All records that the store still needs are readable at this point.
     ///
-    /// `Store::renew` makes compaction rewrite the damaged files in the background. If an entry waited for the repair,
-    /// the returned step resumes that entry.
+    /// This calls `Store::renew`, so that compaction rewrites the damaged files in the background. If an entry was
+    /// waiting for the repair, returns the step that resumes that entry.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
         if std::mem::take(&mut self.is_broken_in_use) {

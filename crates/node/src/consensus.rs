@@ -175,8 +175,8 @@ impl Consensus {
             pre_vote: true,
             read_only_option: ReadOnlyOption::Safe,
             batch_append: true,
-            // Raft counts uncommitted bytes only if this limit is set, and `has_room` needs that count. So set a limit
-            // that is never reached. `has_room` enforces the real limit.
+            // `has_room` needs Raft's count of uncommitted bytes, but Raft keeps that count only if this limit is set.
+            // So set a limit that is never reached. `has_room` enforces the real limit, `UNCOMMITTED_BYTES_MAX`.
             max_uncommitted_size: raft::NO_LIMIT - 1,
             max_committed_size_per_ready: COMMITTED_BYTES_MAX,
             ..raft::Config::default()
@@ -254,8 +254,8 @@ impl Consensus {
             && message.index > raft.raft_log.last_index()
         {
             // Report a fault only if we are the leader. On a follower, such an acknowledgement can be harmless. For
-            // example, this member led, sent entries, and crashed before it synced them. It restarts as a follower
-            // without those entries, and then receives a late acknowledgement for them.
+            // example, suppose that this member was the leader, sent entries, and crashed before its own fsync. It
+            // restarts as a follower without those entries, and then receives a late acknowledgement for them.
             return self.is_leader().then_some(LogFault::SenderAhead);
         }
 
@@ -349,8 +349,8 @@ impl Consensus {
         }
     }
 
-    /// Lets this member campaign although its store is broken and applies no entries. The cluster may need that: if
-    /// only this member has the newest entries, the others may be unable to win an election.
+    /// Lets this member campaign although its store is broken and applies no entries. This matters if only this member
+    /// has the newest log entries, because the other members may then be unable to win an election.
     ///
     /// Raft refuses to campaign until all committed membership changes are applied. So this function tells Raft that
     /// the committed entries are applied, although they are not.
@@ -391,8 +391,8 @@ impl Consensus {
         let mut ready = self.raw.ready();
         let mut round = Round { number: ready.number(), must_sync: ready.must_sync(), ..Round::default() };
 
-        // Collect the messages to send. A read-index reply repeats the id of the follower's request, plus the counter
-        // that `step` appended. Strip the counter, so that the follower recognizes the id.
+        // Collect the messages to send. A read-index reply carries the id of the follower's request, to which `step`
+        // appended a counter to make it unique. Strip that counter, so that the follower recognizes its id.
         for mut message in ready.take_messages() {
             if message.msg_type == MessageType::MsgReadIndexResp {
                 let context = &mut message.entries[0].data;

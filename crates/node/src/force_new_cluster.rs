@@ -23,8 +23,8 @@ use std::collections::BTreeSet;
 /// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
     // A crash during the installation of a snapshot can leave the store ahead of the log. `Node::new` would discard
-    // such a log, including the entries that this function appends. So first replace it with an empty log that starts
-    // at the store's applied index.
+    // such a log, including the entries that this function appends. So in that case, first replace the log with an
+    // empty one that starts at the store's applied index.
     let snapshot = (recovered.term_at(store.applied_index) != Some(store.applied_term)).then(|| SnapshotPoint {
         index: store.applied_index,
         term: store.applied_term,
@@ -77,8 +77,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
     // Build the entries: end the joint configuration if there is one, promote this member if it is a learner, and
     // remove all other members.
     let term = recovered.hard_state.term.max(store.applied_term);
-    // An unapplied entry may already end the joint configuration, which `is_joint` does not take into account. That is
-    // harmless, because a second entry that ends it has no effect.
+    // `is_joint` stays true even if an unapplied entry already ends the joint configuration. We then append a second
+    // entry that ends it. That is harmless, because the second entry has no effect.
     let leave = is_joint.then_some(None);
     let promote = (!is_voter).then_some(Some((id, Action::Promote)));
     let changes = leave.into_iter().chain(promote).chain(others.into_iter().map(|other| Some((other, Action::Remove))));

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 /// Maximum number of bytes of committed entries that are held while the store is in quarantine.
 const HELD_BYTES_MAX: usize = 1 << 30;
 
-/// The held entries, in log order.
+/// The committed entries that wait, in log order, until the quarantined store is replaced.
 #[derive(Debug, Default)]
 pub(super) struct WaitingEntries {
     entries: VecDeque<CommittedEntry>,
@@ -22,7 +22,7 @@ pub(super) struct WaitingEntries {
 pub(super) struct TooMany;
 
 impl WaitingEntries {
-    /// Appends entries after those that are already held.
+    /// Adds entries to the end of the queue. Returns an error if the queue then exceeds [`HELD_BYTES_MAX`].
     pub(super) fn hold(&mut self, entries: impl IntoIterator<Item = CommittedEntry>) -> Result<(), TooMany> {
         for entry in entries {
             self.bytes += match &entry.payload {
@@ -34,7 +34,7 @@ impl WaitingEntries {
         if self.bytes > HELD_BYTES_MAX { Err(TooMany) } else { Ok(()) }
     }
 
-    /// Returns the held entries after `index`, which is the last index that the replacement store has applied.
+    /// Returns the entries that the replacement store still has to apply. `index` is that store's last applied index.
     pub(super) fn release(self, index: u64) -> impl Iterator<Item = CommittedEntry> {
         self.entries.into_iter().filter(move |entry| entry.index > index)
     }

@@ -108,8 +108,9 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
 /// Converts a Raft message to ours and pushes it to `out`. A large append is split into several messages.
 ///
 /// An append is dropped if its first entry is not at `message.index + 1`, because a follower that accepted it would
-/// acknowledge entries that it lacks. Raft's batching can produce such an append, when it adds entries to a queued
-/// empty append without updating `message.index`. Dropping is safe, because Raft tolerates lost messages.
+/// acknowledge entries that it lacks. The `raft` crate can produce such an append when it batches messages: it adds
+/// entries to an empty append that is already queued, but does not update `message.index`. Dropping the append is safe,
+/// because Raft tolerates lost messages.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
     let mut converted = RaftMessage {
@@ -207,8 +208,8 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     })
 }
 
-/// Raft's `ConfChangeV2` as it is encoded in an entry. It is decoded with prost instead of Raft's decoder, because
-/// entries come from the network.
+/// Raft's `ConfChangeV2` as it is encoded in an entry. The type is declared again here so that prost can decode it.
+/// Entries come from the network, and we never pass such bytes to the `raft` crate's own decoder.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MembersEntry {
     #[prost(uint32, tag = "1")]
@@ -228,8 +229,8 @@ pub(crate) struct MembersStep {
     pub(crate) node_id: u64,
 }
 
-/// Tells [`check_entries`] which fields of a [`MembersEntry`] hold nested messages. `holds` is indexed by field number:
-/// field 2 has the steps, and field 3 has the encoded command.
+/// Tells [`check_entries`] which fields of a [`MembersEntry`] contain nested messages. The array `holds` is indexed by
+/// protobuf field number. Field 2 contains the steps of the change, and field 3 contains the encoded command.
 static MEMBERS_ENTRY: MessageShape = MessageShape {
     full_name: "an entry's change of members",
     holds: &[None, None, Some(&FLAT), Some(&QUORATEPB_COMMAND)],
@@ -248,8 +249,8 @@ pub(crate) fn check_entries(message: &RaftMessage) -> Result<(), Malformed> {
     })
 }
 
-/// Decodes a membership change entry into Raft's change and the encoded command. Returns `None` for data that members
-/// never write.
+/// Decodes a membership change entry. Returns the change in Raft's type, and the encoded command that requested it.
+/// Returns `None` if the data is malformed.
 pub(crate) fn members_from_entry(data: Bytes) -> Option<(ConfChangeV2, Bytes)> {
     let entry = MembersEntry::decode(data).ok()?;
     let transition = match entry.transition {

@@ -1,8 +1,9 @@
 //! Election timing: when a member campaigns, and when it yields to another candidate.
 //!
 //! Followers time out in the order of their ids, so on a fast network one member campaigns and the others vote for it.
-//! With slow disks or links, the next member could time out before that election ends and disrupt it. So a member that
-//! has voted waits at least two election timeouts before it campaigns. That equals etcd's longest randomized timeout.
+//! With slow disks or links, the next member could time out before that election ends, and disrupt it with a campaign
+//! of its own. So a member that has voted waits at least two election timeouts before it campaigns. For comparison, two
+//! election timeouts are the longest that an etcd member waits.
 
 use super::Consensus;
 use raft::StateRole;
@@ -23,9 +24,9 @@ pub(super) struct Election {
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
-    /// The candidates for which this member has postponed its own campaign since it last knew a leader (see
-    /// `yield_to`). The member postpones only once per candidate and term, so that a candidate that cannot win does not
-    /// delay the election for long.
+    /// The candidates to which this member has yielded, by postponing its own campaign (see `yield_to`). The list is
+    /// cleared when a leader is known. The member yields to each candidate only once per term. Otherwise a candidate
+    /// that cannot win could delay the election again and again.
     yielded_to: Vec<Yielded>,
 }
 
@@ -83,8 +84,8 @@ impl Consensus {
             jitter.ticks
         };
 
-        // After voting, wait two election timeouts for the result. The election needs a round trip and each voter's
-        // fsync, and either may take nearly one election timeout.
+        // After voting, wait two election timeouts for the result. The election needs a network round trip and an fsync
+        // on each voter, and each of these two steps may take nearly one election timeout.
         let is_voting = self.has_voted() && role != StateRole::PreCandidate;
         if is_voting { 2 * least + offset / 2 } else { least + offset }
     }
@@ -108,16 +109,17 @@ impl Consensus {
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();
         } else {
-            // Skip Raft's tick, which could start a campaign. But keep Raft's election timer running, so that this
-            // member can vote if the leader dies: Raft grants no votes until the timer shows that the leader has been
-            // silent for an election timeout.
+            // Skip Raft's tick, because it could start a campaign. But advance Raft's election timer by hand, so that
+            // this member can still vote if the leader dies. Raft grants a vote only after this timer shows that the
+            // leader has been silent for an election timeout.
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
         }
     }
 
-    /// Returns whether the leader lease ends by the next tick. After each message from the leader, a follower refuses
-    /// to vote for one election timeout. Raft calls that period the leader lease. It is unrelated to clients' leases.
+    /// Returns whether this follower's leader lease ends by the next tick. In Raft, the leader lease is the period in
+    /// which a follower refuses to vote because it has recently heard from the leader. The period lasts one election
+    /// timeout. It is unrelated to clients' leases.
     pub(crate) fn is_leader_lease_ending(&self) -> bool {
         let raft = &self.raw.raft;
         self.leader() != 0 && !self.is_leader() && raft.election_elapsed + 1 >= raft.election_timeout()
@@ -130,9 +132,9 @@ impl Consensus {
         }
     }
 
-    /// Makes a follower forget its leader, so that the follower can grant a pre-vote at once. Raft ignores pre-vote
-    /// requests while it knows a recently active leader. If the leader is still alive, the follower accepts it again at
-    /// the next message.
+    /// Makes a follower forget its leader, so that the follower can grant a pre-vote at once. Otherwise Raft would
+    /// ignore pre-vote requests until the leader has been silent for an election timeout. If the leader is still alive,
+    /// its next message makes the follower accept it again.
     pub(crate) fn forget_leader(&mut self) {
         if !self.is_leader() {
             self.raw.raft.leader_id = raft::INVALID_ID;

@@ -125,8 +125,8 @@ impl Consensus {
     }
 
     /// Steps down if this member is a leader or candidate but has been removed from the configuration. That happens if
-    /// it campaigns while its own removal is in the log but not yet applied. Raft requires a leader or candidate to be
-    /// in its table of replication progress (`prs`), and a removed member is not.
+    /// it campaigns while its own removal is in the log but not yet applied. It must step down because Raft expects a
+    /// leader or candidate to have an entry in the progress table (`prs`), and the removal deletes that entry.
     fn step_down_if_removed(&mut self) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Follower && raft.prs().get(self.id).is_none() {

@@ -1,9 +1,9 @@
-//! The deadline of each lease, on this member's steady clock.
+//! The deadline of each lease, on this member's monotonic clock.
 //!
-//! A lease must not expire early, so a deadline here errs on the late side: it covers every renewal that this member
-//! has acknowledged. If the member does not know a lease's deadline, it counts a full TTL from the moment at which it
-//! learns of the lease. The exception is the first start after an import from etcd, which uses the time that each lease
-//! had left in etcd.
+//! A lease must not expire early, so when in doubt this module chooses the later deadline. A deadline includes every
+//! renewal that this member has acknowledged. If the member does not know a lease's deadline, it counts a full TTL from
+//! the moment at which it learns of the lease. The exception is the first start after an import from etcd, where each
+//! lease gets the time that it had left in etcd.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
@@ -20,15 +20,16 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// The number that the store gave to the lease's grant, or to its latest renewal in the Raft log. It is not a count
-    /// of this lease's renewals: all leases share one counter. See [`quorate_store::meta::lease::Lease::renewals`].
+    /// Identifies the lease's grant, or its latest renewal in the Raft log. The store numbers the grants and renewals
+    /// of all leases with one shared counter, so this is not a count of this lease's renewals. See
+    /// [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the newest change of this deadline. `Order::by_sequence` lists the lease under this
     /// number. Only a leader uses the number, to find the deadlines that a follower lacks.
     sequence: u64,
 }
 
-/// A deadline from the leader for a grant that the local store has not applied yet.
+/// A deadline from the leader for a grant or renewal that the local store has not applied yet.
 #[derive(Clone, Copy, Debug)]
 struct Ahead {
     renewals: u64,
@@ -53,8 +54,8 @@ struct Order {
 pub(crate) struct LeaseClocks {
     by_id: BTreeMap<i64, Clock>,
     ahead: BTreeMap<i64, Ahead>,
-    /// The highest `Clock::renewals` so far. It identifies the newest grant or renewal that the local store has
-    /// applied.
+    /// The number of the newest grant or renewal that the local store has applied. The store numbers them with one
+    /// counter for all leases, so this is the highest `Clock::renewals` seen so far.
     renewals_applied: u64,
     order: Option<Order>,
 }
@@ -161,8 +162,8 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Extends every lease by `missed_ms`, the time in which clients could not renew. No deadline is moved beyond
-    /// `now_ms` plus the lease's TTL.
+    /// Extends every lease by `missed_ms`, the length of a period in which clients could not renew, such as an
+    /// election. A lease is extended to at most its full TTL from `now_ms`.
     pub(crate) fn postpone(&mut self, now_ms: u64, missed_ms: u64) {
         for clock in self.by_id.values_mut() {
             let renewed_ms = now_ms.saturating_add(clock.ttl_ms).max(clock.deadline_ms);
@@ -171,9 +172,9 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Stores a deadline that the leader sent. If the local deadline is for the same grant or renewal, the leader's
-    /// replaces it, even if that shortens the lease. This is safe, because the leader's deadline includes every renewal
-    /// that was acknowledged to a client.
+    /// Stores a deadline that the leader sent. If the leader and the local store have applied the same grant or renewal
+    /// of this lease, the leader's deadline replaces the local one, even if that shortens the lease. This is safe,
+    /// because the leader's deadline includes every renewal that was acknowledged to a client.
     pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
@@ -182,15 +183,15 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // This deadline is for an older state of the lease: the local store has since applied a renewal, a new
-            // grant or the end of the lease. So the deadline may extend the lease but must not shorten it.
+            // The leader's deadline may be outdated, because the local store has since renewed the lease, granted it
+            // again or ended it. So the deadline may extend the lease but must not shorten it.
             self.extend(now_ms, id, remaining_ms);
         }
     }
 
-    /// Prunes `ahead`, so that it does not grow without bound while the store hangs. `ahead` holds the leader's
-    /// deadlines for leases whose grant the local store has not applied yet. A deadline is dropped once it has passed,
-    /// or once the store has applied the grant.
+    /// Prunes `ahead`, which holds the leader's deadlines for grants and renewals that the local store has not applied
+    /// yet. Without pruning, that map would grow without bound while the store hangs. A deadline is dropped once it has
+    /// passed, or once the store has applied its grant or renewal.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }
@@ -242,9 +243,9 @@ impl LeaseClocks {
         self.order.as_ref().map_or(0, |order| order.sequence)
     }
 
-    /// Allocates a sequence number for the reply to a lease request, without changing a deadline. The reply is sent
-    /// once a quorum has acknowledged this number. That proves that the quorum has all earlier deadline changes, and
-    /// that it still followed this leader after the request arrived.
+    /// Allocates a sequence number for the reply to a lease request, without changing a deadline. The leader sends the
+    /// reply once a quorum has acknowledged this number. The acknowledgements prove two things: the quorum has all
+    /// earlier deadline changes, and this member was still the leader when the request arrived.
     pub(super) fn next_sequence(&mut self) -> u64 {
         let order = self.order.as_mut().expect("only a leader that has recovered serves requests");
         order.sequence += 1;

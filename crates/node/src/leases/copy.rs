@@ -12,16 +12,19 @@ use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, Le
 /// [`LeaseClocks`].
 #[derive(Debug)]
 pub(crate) struct LeaseCopy {
-    /// The name of this copy, a random number. When the leader sees a new name, it sends all deadlines.
+    /// A random number that identifies this follower's copy of the lease deadlines. When the leader sees that the
+    /// number has changed, it sends all deadlines again.
     name: u64,
     term: u64,
-    /// The sequence number up to which all updates have been applied.
+    /// The sequence number up to which this follower has applied all of the leader's deadline changes.
     received: u64,
-    /// The value of `received` when this follower last had all of the leader's deadlines. It lags behind `received`
-    /// during a backlog, that is, while the leader's updates have the `more` flag set.
+    /// The value of `received` when this follower last had all of the leader's deadlines. If the leader needs several
+    /// updates to send its changes, it sets the `more` flag on all but the last one. Only the last one advances this
+    /// field.
     complete: u64,
-    /// The time at which this process started, or `None` once a leader has sent it all deadlines. Deadlines are kept
-    /// only in memory, so while this is set, the member may lack renewals that it acknowledged before a restart.
+    /// The time at which this process started. It becomes `None` once a leader has sent this process all deadlines.
+    /// Until then, this member may have forgotten renewals that it acknowledged before it restarted, because deadlines
+    /// are kept only in memory.
     uninformed_since_ms: Option<u64>,
 }
 
@@ -31,14 +34,15 @@ impl LeaseCopy {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// Creates the copy for a member's first start after an import from etcd. Such a member has never run, so it cannot
-    /// have forgotten a renewal. In contrast, a copy from [`Self::new`] tells a new leader that renewals may be
-    /// missing, and that leader extends all leases.
+    /// Creates the copy of the deadlines for a member's first start after an import from etcd. Such a member has never
+    /// run, so it cannot have forgotten a renewal. Unlike a copy from [`Self::new`], this copy therefore does not make
+    /// a new leader extend all leases as a precaution.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
 
-    /// Returns the name of this copy. The follower reports it in each heartbeat reply.
+    /// Returns the random number that identifies this copy of the deadlines. The follower reports it in each heartbeat
+    /// reply.
     pub(crate) fn name(&self) -> u64 {
         self.name
     }

@@ -1,9 +1,12 @@
 //! The leader's side of the lease protocol: serves lease requests, replies once a quorum has the result, and picks the
 //! leases that expire.
 //!
-//! A new leader first collects the deadlines of a quorum (the recovery), and until then it serves no request and
-//! expires no lease. It does not renew a lease whose expiry it has proposed. A request waits for the store only if an
-//! unapplied entry changes that same lease, so clients can renew all other leases even if every disk stalls.
+//! A new leader first collects the deadlines of a quorum. This step is called the recovery. Until it ends, the leader
+//! serves no request and expires no lease.
+//!
+//! The leader does not renew a lease whose expiry it has proposed. After the recovery, a request waits for the store
+//! only if an unapplied entry changes the requested lease. So clients can renew all other leases even if every disk
+//! hangs.
 
 use super::LeaseClocks;
 use super::recovery::Recovery;
@@ -44,7 +47,7 @@ struct Unconfirmed {
     reply: LeaseReply,
 }
 
-/// A grant or revocation of the lease `id` in the log entry at `index`. It sorts by lease first.
+/// A grant or revocation of the lease `id` in the log entry at `index`. Values sort by `id`, and then by `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct PendingChange {
     id: i64,
@@ -64,9 +67,9 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The sequence number of the newest reply that a quorum has confirmed. Until the first reply, it is the newest
-    /// number at the end of the recovery. A follower that has reached this number has every renewal that was
-    /// acknowledged to a client, in this term or an earlier one.
+    /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client, in this
+    /// term or an earlier one. When the recovery ends, this field is set to the leader's newest sequence number. After
+    /// that, it is the number of the newest reply that a quorum has confirmed.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -137,9 +140,9 @@ impl LeaseLeader {
         self.phase = Phase::Serving;
     }
 
-    /// Records the name of a follower's copy of the deadlines, a number that each heartbeat reply reports. If the name
-    /// is new, the leader sends that follower all deadlines. A follower changes the name when it needs all deadlines,
-    /// for example after a restart.
+    /// Records `copy`, the number that identifies a follower's copy of the deadlines. The follower reports it in each
+    /// heartbeat reply, and changes it when it needs all deadlines, for example after a restart. So if the number is
+    /// new, the leader sends that follower all deadlines.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
@@ -158,8 +161,8 @@ impl LeaseLeader {
         }
     }
 
-    /// Queues lease requests. At most `max` requests may be waiting to be served or for a quorum's confirmation.
-    /// Further requests are dropped, and their sender retries them.
+    /// Queues lease requests, up to a limit of `max`. The limit counts both the queued requests and those whose reply
+    /// waits for a quorum. Further requests are dropped, and their sender retries them.
     pub(crate) fn add(&mut self, asker: Asker, requests: Vec<LeaseRequest>, max: usize) {
         let room = max.saturating_sub(self.arrived.len() + self.unconfirmed.len());
         self.arrived.extend(requests.into_iter().take(room).map(|request| (asker, request)));
@@ -208,9 +211,10 @@ impl LeaseLeader {
 
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
-            // If a grant or revocation of this lease is committed but not applied here, the request must wait: another
-            // member may already have applied it and told a client. An uncommitted grant or revocation causes no wait,
-            // because no client knows its outcome yet, so the request can be ordered before it.
+            // The request must wait if a grant or revocation of this lease is committed but not applied here. Another
+            // member may already have applied that change and told a client, so our reply must reflect it. An
+            // uncommitted change causes no wait. No client knows its outcome yet, so the request can be ordered before
+            // the change.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
             // The request also waits if a `LeaseExpire` command for this lease is committed but not applied. A renewal
@@ -273,7 +277,7 @@ impl LeaseLeader {
     }
 
     /// Returns a `LeaseExpire` command for each overdue lease, up to [`EXPIRIES_MAX`]. The caller must propose them in
-    /// one log entry, at `index`. Returns an empty list while the previous entry of such commands is not applied.
+    /// one log entry, at `index`. Returns an empty list until the store has applied the previous such entry.
     pub(crate) fn take_expiries(&mut self, now_ms: u64, index: u64, clocks: &mut LeaseClocks) -> Vec<LeaseExpire> {
         if !self.expiring.is_empty() {
             return Vec::new();

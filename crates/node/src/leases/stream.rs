@@ -17,14 +17,14 @@ pub(super) struct Stream {
     /// The name of the follower's copy of the deadlines: a random number that changes, for example, at a restart.
     /// Updates and acknowledgements carry the name, so that messages for an earlier copy are ignored.
     pub(super) copy: u64,
-    /// Number of times that the leader has rewound this stream to resend lost updates. Updates carry this number, and
-    /// acknowledgements echo it. The leader ignores a reported loss with an older number, so that it rewinds only once
-    /// even if several acknowledgements report the same loss.
+    /// Number of times that the leader has rewound this stream to resend lost updates. Each update carries this number,
+    /// and its acknowledgement repeats it. Several acknowledgements may report the same loss. To rewind only once for
+    /// that loss, the leader ignores reports that carry an older number.
     attempt: u64,
     sent: u64,
     received: u64,
-    /// The value of `received` when the follower last had all of the leader's deadlines. It lags behind `received`
-    /// while the follower works through a backlog of updates.
+    /// The highest sequence number at which the follower is known to have had all of the leader's deadlines. It lags
+    /// behind `received` while the follower has only part of a backlog that takes several updates to send.
     pub(super) complete: u64,
     /// Whether the follower is catching up on a backlog of changes. If so, the next update is sent as soon as possible.
     /// Otherwise changes gather until the next tick, unless a reply to a client waits for them.
@@ -37,9 +37,9 @@ impl Stream {
         Self { copy, is_behind: true, ..Self::default() }
     }
 
-    /// Returns the next deadline update for this follower, if one is due. Changes are normally sent once per tick.
-    /// Those up to the sequence number `awaited` are sent at once, because a reply to a client waits until a quorum has
-    /// them.
+    /// Returns the next deadline update for this follower, if one is due. Changes are normally sent once per tick. But
+    /// changes up to the sequence number `awaited` are sent at once, because the leader cannot reply to a client until
+    /// a quorum has them.
     pub(super) fn next(
         &mut self,
         now_ms: u64,
