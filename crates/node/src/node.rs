@@ -48,8 +48,8 @@ pub struct Node {
     reads: Reads,
     leases: Leases,
     v2_clock: V2Clock,
-    /// The cluster's feature level, as last reported by the store. It decides which commands and messages may be used,
-    /// so that members of an older release understand them.
+    /// The cluster's feature level, as last reported by the store. The node uses no command or message of a higher
+    /// level, because some members may run an older release that does not understand it.
     feature_level: FeatureLevel,
     effects: Vec<Effect>,
     ticks: u64,
@@ -76,7 +76,8 @@ pub struct Node {
     /// Raft's hard state (term, vote and commit index), if it has changed since the last log write. The next write must
     /// include it.
     hard_state_unwritten: Option<HardState>,
-    /// The commit index at the last tick. `write_commit` uses it to detect that the cluster is idle.
+    /// The commit index at the previous tick. If the index has not changed since then, `write_commit` treats the
+    /// cluster as idle.
     commit_at_tick: u64,
     /// Raft's current term, vote and commit index. They may not be durable yet.
     hard_state: HardState,
@@ -165,7 +166,8 @@ impl Node {
     /// Panics if entries are missing between the store's applied index and the start of the log. [`Recovered::check`]
     /// detects this case.
     pub fn new(config: NodeConfig, recovered: Recovered, store: Position, now_ms: u64) -> Self {
-        // After a crash the store may be ahead of the log, so bring the log and the hard state in line with it.
+        // After a crash, the store may have applied entries that the log on disk lacks or does not record as committed.
+        // Adjust the log and Raft's hard state to match the store.
         let mut hard_state = recovered.hard_state;
         let StartLog { start_index, start_term, entries, is_replaced } = log_of_store(recovered, &store);
         if hard_state.term < store.applied_term {
@@ -355,8 +357,8 @@ impl Node {
         self.role.leads && self.consensus.applied_in_term() && !self.is_store_broken()
     }
 
-    /// Returns the reason to report for a read or a lease request that timed out. `LeaderChanged` also covers a leader
-    /// that did not answer.
+    /// Returns the error for a read or a lease request that timed out. If a leader is known, the error is
+    /// `LeaderChanged`, even if the leader is still the same and merely did not answer.
     fn timeout_reason(&self) -> Refusal {
         if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
     }
@@ -394,10 +396,11 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // `is_newest` means that this is the only member and that its store is up to date. While the published
-            // status says so, client threads serve linearizable reads without a read-index round. They must stop before
-            // the node sends any message to a newly added member. So if the flag was set, publish the new status before
-            // all other effects.
+            // While the published status has `is_newest` set, client threads serve linearizable reads without a
+            // read-index round. The flag means that this is the cluster's only member and that its store is up to date.
+            //
+            // If a member was just added, the threads must see the cleared flag before the node sends any message to
+            // that member. So if the flag was set, publish the new status before all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -416,9 +419,11 @@ impl Node {
             || (self.role.leads && !self.consensus.applied_in_term())
     }
 
-    /// Records the commit index at which this member became the cluster's only member. A sole member can serve
-    /// linearizable reads without a read-index round, but only after its store has applied that index. The reason is
-    /// that the removed members, including learners, may already have shown entries up to that index to clients.
+    /// Records in `alone_since` the commit index at which this leader became the cluster's only member.
+    ///
+    /// A sole member can serve linearizable reads without a read-index round, but its store must first apply that
+    /// index. Otherwise a read could miss a write that a client has already seen on a member that was then removed.
+    /// That member may have been a voter or a learner.
     fn observe_others(&mut self) {
         let leads_alone = self.consensus.is_leader() && self.consensus.is_sole_voter();
         let has_others = || self.consensus.members().iter().any(|member| member.id != self.config.id);
@@ -449,8 +454,8 @@ impl Node {
         self.tick_consensus();
         self.observe_role();
 
-        // A follower stops forwarding commands when the leader rejects some. Let forwarding resume. Then fail the
-        // commands and reads that have waited too long.
+        // Resume forwarding commands, in case a rejection by the leader has paused it. Then fail the commands and reads
+        // that have waited too long.
         self.proposals.release_forwards();
         let leader = self.consensus.leader();
         let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
@@ -492,9 +497,9 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // `led_ms` is the last time at which leases could be renewed. Once there is a leader again, all leases
-                // are extended by the time since `led_ms`. This leader stepped down because it heard from no quorum for
-                // an election timeout, so renewals have already failed for that long. Move `led_ms` back by that time.
+                // This leader stepped down because it heard from no quorum for an election timeout. Clients could not
+                // renew their leases during that time, so the time must not count against the TTLs. Moving `led_ms`
+                // back ensures this: once there is a leader again, all leases are extended by the time since `led_ms`.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -600,9 +605,10 @@ impl Node {
         }
     }
 
-    /// Handles the leader's report that this member acknowledged entries beyond the end of the leader's log. Raft
-    /// guarantees that a leader has every committed entry. So if this member has committed one of those entries, the
-    /// two logs have diverged, which happens only if a member's files were lost or replaced.
+    /// Handles the leader's report that this member acknowledged entries beyond the end of the leader's log.
+    ///
+    /// Reports a fault if this member has committed one of those entries. Raft guarantees that a leader has every
+    /// committed entry, so this can happen only if some member's files were lost or replaced.
     fn hear_log_differs(&mut self, from: u64, differs: LogDiffers) {
         let is_of_leader = self.consensus.leader() == from && self.consensus.term() == differs.term;
         if is_of_leader && self.consensus.commit() > differs.last_index {

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// New commands are refused while more than this many committed commands wait to be applied.
 ///
-/// During a disk stall, up to `NodeConfig::waiting_max` commands queue up. When the disk recovers, they all commit at
-/// once. This limit has the same value, so that such a burst causes no refusals.
+/// While the disk hangs, up to `NodeConfig::waiting_max` commands queue up. When the disk recovers, they all commit at
+/// once. This limit equals `waiting_max`, so that such a burst does not exceed it.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// New commands are refused while more than this many bytes of committed entries wait to be applied.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -37,9 +37,11 @@ const CHANGES_MAX: usize = 64;
 /// because a sender's sequence starts over when the sender restarts.
 const PROCESSES_MAX: usize = 64;
 
-/// Identifies one run of a member, from start to exit. `id` is random. `incarnation` normally grows with each start,
-/// but goes back if the member starts from an older copy of its data folder. So these values show whether two runs are
-/// the same, but not which one is newer.
+/// Identifies one run of a member's process, from start to exit.
+///
+/// The two fields can show whether two runs are the same, but cannot show which run is newer. `id` is random.
+/// `incarnation` normally grows with each start, but it decreases if the member starts from an older copy of its data
+/// folder.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
     incarnation: u64,
@@ -151,7 +153,7 @@ pub(crate) enum ForwardVerdict {
     Rejected,
 }
 
-/// Returns whether the command is accepted even when the backlog of unapplied entries is full.
+/// Returns whether the command is accepted even when too many committed entries (the backlog) wait to be applied.
 fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
@@ -264,8 +266,8 @@ impl Proposals {
         self.waiting.is_empty()
     }
 
-    /// Returns the oldest waiting commands that fit into `bytes_max`. The first command is included even if it is
-    /// larger.
+    /// Returns the oldest waiting commands whose total size is at most `bytes_max`. The first command is always
+    /// included, even if it alone exceeds `bytes_max`.
     pub(crate) fn next_batch(&mut self, bytes_max: usize) -> impl Iterator<Item = &mut Command> {
         let count = self.count_within(bytes_max, usize::MAX);
         self.waiting.iter_mut().take(count).map(|waiting| &mut waiting.command)
@@ -453,11 +455,11 @@ impl Proposals {
     /// Records that an entry is committed. Call this for every committed entry in order, followed by
     /// [`Self::committed`] if the entry is a batch.
     ///
-    /// The first committed entry of a new term shows that the uncommitted commands of earlier terms are lost: Raft will
-    /// never commit them. These commands return to the front of the queue for a retry.
+    /// Once an entry of a new term is committed, Raft will never commit the remaining entries of earlier terms. So the
+    /// commands that are still pending from those terms return to the front of the queue for a retry.
     ///
-    /// Membership changes are not retried, because the old leader's refusal may still be on its way. The caller would
-    /// get that refusal even if the retry succeeded.
+    /// Membership changes are not retried. The old leader may have refused the change, and its refusal may still
+    /// arrive. The caller could then be told that the change failed, although the retry succeeds.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
@@ -505,9 +507,10 @@ impl Proposals {
         self.take_forwarded(id);
     }
 
-    /// Records that a batch is committed, and adds it to the backlog of unapplied batches. Returns whether the batch
-    /// may change the store's data. That is true unless it consists only of digest checks and digest reports, with
-    /// which members compare their stores.
+    /// Records that a batch is committed, and adds it to the backlog of unapplied batches.
+    ///
+    /// Returns whether the batch may change the store's data. The result is `false` if the batch has only digest checks
+    /// and digest reports, because these commands merely compare the members' stores.
     pub(crate) fn committed(&mut self, index: u64, batch: &[u8]) -> bool {
         let mut commands = 0;
         let mut changes = false;
@@ -531,10 +534,11 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether [`Self::applied`] must be called without delay when the store applies entries. There are two
-    /// cases:
+    /// Returns whether the node needs to know at once, through [`Self::applied`], when the store applies entries. That
+    /// is so in two cases:
     ///
-    /// - The backlog of unapplied batches is over half its limit. An outdated count could cause needless refusals.
+    /// - The backlog of unapplied batches is over half its limit. If applied batches stayed in the backlog, it could
+    ///   appear full, and commands would be refused needlessly.
     /// - A membership change is queued. It cannot be proposed until the previous change is known to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2
@@ -563,8 +567,8 @@ pub(crate) fn expiry_reason(leader: u64) -> Refusal {
     if leader == 0 { Refusal::NoLeader } else { Refusal::TooManyRequests }
 }
 
-/// Groups the `foreign` commands by the `Forward` message that brought them, and builds one rejection for each group.
-/// Returns each rejection with the id of the member to send it to.
+/// Builds the rejections for `foreign`, a list of commands that other members forwarded. There is one rejection for
+/// each `Forward` message. Returns each rejection with the id of the member to send it to.
 fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)> {
     let mut by_forward: BTreeMap<(u64, u64, u64), Vec<u64>> = BTreeMap::new();
     for waiting in foreign {

@@ -29,8 +29,8 @@ struct Round {
     asked: Asked,
 }
 
-/// The leader, term and tick of a round's latest request. The request is repeated after a timeout, or when the leader
-/// or the term changes.
+/// The leader, term and tick at the time when the latest read-index request was sent. The request is repeated after a
+/// timeout, or when the leader or the term changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) leader: u64,
@@ -78,9 +78,11 @@ impl Reads {
         self.confirm(index, tickets);
     }
 
-    /// Returns whether to send a read-index request, which either starts a round for the waiting reads or retries the
-    /// current round. If so, records `counter` as the request's sequence number, which must be higher than all earlier
-    /// ones.
+    /// Returns whether the caller should send a read-index request now. A request either starts a round for the waiting
+    /// reads, or retries the current round.
+    ///
+    /// If the result is `true`, `counter` is recorded as the request's sequence number. `counter` must be higher than
+    /// in all earlier requests.
     pub(crate) fn ask(&mut self, counter: u64, asked: Asked) -> bool {
         if let Some(round) = &mut self.round {
             let same = round.asked.leader == asked.leader && round.asked.term == asked.term;

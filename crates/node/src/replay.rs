@@ -10,8 +10,8 @@ use quorate_store::store::Store;
 
 /// Raft's type number for a normal entry (`EntryNormal`).
 const NORMAL: u32 = 0;
-/// Node id of the temporary Raft instance with which `committed` replays a membership change. Any id that no member has
-/// will do.
+/// Node id of the temporary Raft instance in which the function `committed` replays a membership change. It only has to
+/// differ from the ids of all members.
 const READER: u64 = u64::MAX;
 /// Election timeout of the temporary Raft instance that the function `committed` creates. That instance never ticks, so
 /// any value that Raft accepts (above 1) will do.

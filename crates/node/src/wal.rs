@@ -57,8 +57,9 @@ pub struct WalConfig {
     /// Whether to keep a preallocated spare file ready to become the next segment. Turning this off saves the space of
     /// the spare files, which helps on a nearly full disk.
     pub keeps_spares: bool,
-    /// Seed for the random generator that draws each segment's mark, the number with which all its frames start. The
-    /// seed must be random and secret outside of tests: a client that knew a mark could write values that recovery
+    /// Seed for generating the segments' marks. A mark is a random number with which every frame of one segment starts.
+    ///
+    /// Outside of tests, the seed must be random and secret. A client that knew a mark could write values that recovery
     /// would mistake for frames.
     pub mark_seed: u64,
 }
@@ -103,8 +104,8 @@ impl Recovered {
         }
     }
 
-    /// Checks that a store that has applied `applied_index` can continue with this log. An error means that files are
-    /// missing.
+    /// Checks that no entries are missing between `applied_index`, the store's last applied entry, and the start of
+    /// this log. An error means that files are missing.
     pub fn check(&self, folder: &str, applied_index: u64) -> Result<(), DiskError> {
         if self.start.index > applied_index {
             let what = format!(
@@ -126,9 +127,8 @@ impl Recovered {
     /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
     /// entry's index and term.
     ///
-    /// The second check is skipped if the store has applied nothing since it installed another member's snapshot,
-    /// because the entry then came with the snapshot. `received_index` is that snapshot's index, or 0 if there was no
-    /// snapshot.
+    /// The second check is skipped if `received_index` equals the applied index. That means that the store got its last
+    /// entry in a snapshot from another member, so this log may lack the entry.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -232,11 +232,12 @@ impl Wal {
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// Reads as much of a damaged log as possible. The returned `DiskError` describes the damage. There is no error if
-    /// the log is intact, or if a store at `applied_index` needs none of the damaged data.
+    /// Reads as much of a damaged log as possible. `applied_index` is the store's last applied entry. The third value
+    /// of the result describes the damage. It is `None` if the log is intact, or if the store has already applied all
+    /// entries of the damaged segments.
     ///
-    /// The salvaged log may lack entries and votes that this member has acknowledged. So a member may continue from it
-    /// only if the rest of its cluster is gone.
+    /// The salvaged log may lack entries and votes that this member has acknowledged, and the other members rely on
+    /// those. So a member may run with a salvaged log only if the rest of its cluster is gone.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -536,7 +537,8 @@ impl Wal {
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
             // End the old segment with an empty frame that means "another segment follows". If the new segment's file
-            // is ever lost, this frame lets recovery notice the loss. The frame holds no data, so it is not synced.
+            // is ever lost, this frame lets recovery notice the loss. The frame needs no sync, because no data is lost
+            // if a crash removes it.
             format::encode_frame(&mut self.buffer, Frame { mark, offset: full.offset, number: SUCCEEDED }, [].iter());
             if full.offset + self.buffer.len() as u64 <= full.file_bytes {
                 full.file.write_at(&self.buffer, full.offset)?;
@@ -591,10 +593,10 @@ impl Wal {
     }
 }
 
-/// How a new segment gets its length.
+/// How a new segment file is extended to its full length.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Filling {
-    /// The file is filled with zeros. Later writes then change no metadata, which makes syncs twice as fast.
+    /// The file is filled with zeros. Later writes then change no file metadata, which makes syncs twice as fast.
     Zeros,
     /// Only the file's length is set. This is used when an append needs a new segment and no spare file is ready, since
     /// writing zeros would delay that append.

@@ -16,8 +16,10 @@ use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
 /// proposes nothing, and new commands gather for the next batch.
 const UNPERSISTED_BATCHES_MAX: usize = 2;
 /// A leader waits at most this many ms for its newest batch to commit before it proposes the next batch. Commands that
-/// arrive during the wait form one batch, and share one fsync and one set of messages. Within a data center, the commit
-/// usually ends the wait. On slower networks this limit ends it, so several batches are in flight at once.
+/// arrive during the wait form one batch, and share one fsync and one set of messages.
+///
+/// Within a data center, a batch usually commits in less than this time. On slower networks the wait times out, so
+/// several batches are in flight at once.
 const OVERLAP_AFTER_MS: u64 = 2;
 
 impl Node {

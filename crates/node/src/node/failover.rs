@@ -108,8 +108,8 @@ impl Node {
         self.consensus.other_voters().into_iter().filter(before).count() as u64
     }
 
-    /// Counts down `campaign_in_ticks` once per tick, and campaigns when it runs out. Such a campaign first asks for
-    /// pre-votes. That does not change the term, so it is harmless to repeat.
+    /// Counts down `campaign_in_ticks` once per tick, and campaigns when the countdown ends. Repeated campaigns are
+    /// harmless, because each starts with a pre-vote, which does not change the term.
     ///
     /// The countdown is cancelled once an election is under way, because a new campaign would interrupt the members
     /// while they fsync their votes. If that election fails, Raft's ordinary election timeout starts the next one.

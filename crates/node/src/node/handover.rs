@@ -18,7 +18,7 @@ const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
 /// Each restart gives the successor another election timeout to take over.
 const EXTENSIONS_MAX: u32 = 3;
 
-/// The state of stall detection and of the current leadership transfer.
+/// The state for detecting that this member's disk or store hangs (a stall), and for transferring leadership.
 #[derive(Default)]
 pub(super) struct Handover {
     /// Detects a hanging disk: writes are pending, but the sequence number of the newest durable write does not
@@ -43,7 +43,8 @@ struct Follower {
     tick: u64,
 }
 
-/// An empty entry that a stalled leader appended to find out which followers can still apply entries.
+/// An empty log entry that a leader appends when its own disk or store hangs. The entry shows which followers can still
+/// apply entries, and so could take over.
 #[derive(Clone, Copy)]
 struct Probe {
     index: u64,
@@ -62,8 +63,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Records the counter's current value, and returns for how many ticks it has not changed. `value` is `None` if no
-    /// work is pending, which never counts as a stall.
+    /// Records the counter's current value, and returns for how many ticks it has not changed. The caller passes `None`
+    /// if no work is pending. The result is then 0, because the counter is not expected to advance.
     fn observe(&mut self, value: Option<u64>, tick: u64) -> u64 {
         if value != self.value {
             *self = Self { value, since_tick: tick };
@@ -111,8 +112,9 @@ impl Node {
         !self.handover.report_of(id).is_some_and(|report| report.stalled)
     }
 
-    /// Chooses the next leader among the other voters that are not stalled and that `is_fit` accepts. Prefers a voter
-    /// that has replied recently, then the highest applied index, then the longest log.
+    /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or
+    /// a hanging or broken store. Prefers a voter that has replied recently, then the highest applied index, then the
+    /// longest log.
     fn best_successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let candidates = self.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
@@ -121,7 +123,8 @@ impl Node {
         })
     }
 
-    /// Transfers leadership to the voter `to`, unless that voter is stalled. If `to` is 0, chooses the best successor.
+    /// Transfers leadership to the voter `to`, or to the best successor if `to` is 0. Never transfers it to a voter
+    /// that reports a hanging disk or a hanging or broken store.
     pub(super) fn transfer_leader(&mut self, to: u64) {
         if let Some(to) = self.best_successor(|id| to == 0 || id == to) {
             self.handover.extensions = 0;
@@ -138,9 +141,9 @@ impl Node {
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // Decide how long the successor may be silent, in election timeouts. If it has caught up, it may already be a
-        // candidate, and a candidate sends nothing until its own vote is on disk. That can take two slow fsyncs (one in
-        // progress, then the vote's), so allow two timeouts.
+        // `timeouts` is the number of election timeouts for which the successor may be silent. A successor that has
+        // caught up gets two, because it may already be a candidate. A candidate sends nothing until its own vote is on
+        // disk, which can take two slow fsyncs: one that is already running, and one for the vote.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
 

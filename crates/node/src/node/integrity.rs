@@ -31,7 +31,7 @@ const ASK_ELECTIONS: u64 = 10;
 #[derive(Default)]
 pub(super) struct Integrity {
     is_broken: bool,
-    /// Whether the applied state has a CORRUPT alarm for this member.
+    /// Whether the store's list of active alarms has a CORRUPT alarm for this member.
     is_alarmed: bool,
     /// The replacement store that is being installed.
     installing: Option<SnapshotPoint>,
@@ -58,7 +58,8 @@ pub(super) struct Integrity {
 #[derive(Default)]
 struct Rounds {
     next_ms: u64,
-    /// The commit index when the newest round started. That round compares all changes up to this index.
+    /// The commit index when the newest digest round started. That round checks the data that results from all entries
+    /// up to this index.
     opened_at: Option<u64>,
     /// The members that lacked committed entries when the newest round started. Such a member may catch up by
     /// installing a snapshot. It then skips the round's `DigestCheck` entry and reports no digest, so the leader starts
@@ -82,14 +83,14 @@ impl Node {
         }
     }
 
-    /// Marks the store as intact, so that the next tick clears the alarm.
+    /// Marks the store as intact. The next tick then proposes to clear this member's CORRUPT alarm, if it is raised.
     pub(super) fn store_whole(&mut self) {
         self.integrity.is_broken = false;
         self.integrity.is_given_up = false;
         self.integrity.alarm_tick = self.ticks;
     }
 
-    /// Records whether the applied state has a CORRUPT alarm for this member.
+    /// Records whether the store's list of active alarms has a CORRUPT alarm for this member.
     pub(super) fn own_alarm(&mut self, stands: bool) {
         if std::mem::replace(&mut self.integrity.is_alarmed, stands) != stands {
             self.integrity.alarm_tick = self.ticks;

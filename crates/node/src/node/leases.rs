@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some renewals.
-        // A member that has never run has forgotten none. That is the case at the first start after an import from
-        // etcd. Only then can a record have `remaining_s`, the time that the lease had left in etcd.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. The
+        // exception is the first start after an import from etcd, because the member has never run before. That start
+        // is recognized by `remaining_s` (the time that a lease had left in etcd), which only an import sets.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -71,8 +71,8 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // The extension is wrong if the cluster had a leader all along and only this member was cut off. To correct
-            // that case, ask the leader for all its deadlines, which overwrite the local ones.
+            // Extending the leases was wrong if the cluster had a leader all along and only this member was cut off. So
+            // ask the leader for all its lease deadlines, which will overwrite the local ones.
             self.leases.copy.request_all();
         }
     }
@@ -85,9 +85,10 @@ impl Node {
         self.leases.callers.resend(u64::MAX);
     }
 
-    /// Queues the renewals and TTL queries of this member's clients, to be sent to the leader. While renewals go
-    /// through the log (below feature level 3), every member tracks all deadlines itself, so a TTL query is answered
-    /// locally.
+    /// Queues the lease renewals and TTL queries of this member's clients, to be sent to the leader.
+    ///
+    /// Below feature level 3, this member answers TTL queries itself. At those levels every renewal is a log entry, so
+    /// every member knows all deadlines.
     pub(super) fn ask_leases(&mut self, now_ms: u64, requests: Vec<LeaseRequest>) {
         let (mut replies, mut refused) = (Vec::new(), Vec::new());
         for request in requests {
@@ -180,8 +181,8 @@ impl Node {
         }
     }
 
-    /// Processes the renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
-    /// followers. A client gets its reply only after a quorum has the deadline that the reply reports.
+    /// Processes the lease renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
+    /// followers. The reply to a client is delayed until a quorum has stored the lease's deadline.
     fn serve_leases(&mut self, now_ms: u64) {
         let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
         leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);

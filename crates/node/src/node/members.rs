@@ -26,8 +26,8 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// Ticks that a leader waits before it hands over during its own replacement. The promoted learner needs this time to
-/// hear that it is a voter, because only a voter can campaign.
+/// When a promoted learner replaces the leader as a voter, the leader waits this many ticks before it transfers
+/// leadership. The learner needs this time to hear of its promotion, because only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
 /// A learner may be promoted once its last log index is at least this many tenths of the leader's last index. etcd uses
 /// the same threshold.
@@ -103,10 +103,11 @@ impl Node {
         }
     }
 
-    /// Transfers leadership once this leader has been an outgoing voter for `JOINT_TICKS`. Runs once per tick.
+    /// Transfers leadership if this leader is being replaced as a voter. Runs once per tick.
     ///
-    /// In a joint configuration, an outgoing voter is among the old voters but not among the new ones. The next leader
-    /// proposes the entry that ends the joint configuration.
+    /// During the replacement, the cluster is in a joint configuration, and this leader is only among the old voters.
+    /// The transfer starts after `JOINT_TICKS` in that state. The next leader proposes the entry that ends the joint
+    /// configuration.
     pub(super) fn hand_over_when_replaced(&mut self) {
         if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
             self.changes.goes_since = None;
@@ -127,9 +128,9 @@ impl Node {
 
         match change.action() {
             Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
-            // The promoted learner replaces this leader, so the next leader should propose the change. If this leader
-            // is the only voter, no other member can lead yet. It then proposes the change itself, and
-            // `hand_over_when_replaced` transfers leadership afterwards.
+            // This change replaces the leader with a learner, so leave it to the next leader. The exception is a leader
+            // that is the only voter, because no other member can lead yet. Such a leader proposes the change itself,
+            // and `hand_over_when_replaced` transfers leadership afterwards.
             Action::Promote
                 if change.replaces == self.config.id
                     && members.check(change).is_ok()
@@ -206,8 +207,8 @@ impl Node {
         }
 
         // A member that lost its data rejoins as a learner with a new id, while its old id is still a voter. The
-        // learner may replace that voter only if the voter has stopped replying. A new leader has had no time to get
-        // replies, so it considers no voter silent during its first election timeout.
+        // learner may replace that voter only if the voter is silent, that is, has stopped replying. A new leader waits
+        // one election timeout before it calls any voter silent, because the first replies may still be on their way.
         let is_silent = |voter: u64| {
             voter != self.config.id
                 && self.changes.led_ticks > self.config.election_ticks as u64

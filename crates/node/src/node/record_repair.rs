@@ -11,7 +11,7 @@ use crate::api::Effect;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
 
-/// How many times each other member is asked without success before the records count as lost.
+/// The broken records count as lost once every other member has been asked for them this many times without success.
 const ROUNDS_MAX: usize = 3;
 
 /// The broken records, and the progress of the requests for them.
@@ -47,8 +47,8 @@ impl Node {
         }
 
         if leader == 0 {
-            // A member that knows no leader may be partitioned, so unanswered requests do not show that the records are
-            // lost. Keep `asked` below the limit at which the member gives up.
+            // A member that knows no leader may be cut off from the others, so unanswered requests do not prove that
+            // the records are lost. Wrap the request count around, so that it never reaches the limit for giving up.
             self.record_repair.asked %= others.len();
         }
         if self.record_repair.asked >= ROUNDS_MAX * others.len() {
@@ -72,9 +72,9 @@ impl Node {
 
     /// Passes another member's copies of the broken records to the store.
     ///
-    /// Also makes the next request due now, unless the latest request ended a pass over all other members. In that case
-    /// the next request waits for an election timeout. The request is sent only if the store then reports, through
-    /// `records_wanted`, that records are still broken.
+    /// The copies may not repair every record, so this function also allows the next member to be asked at once.
+    /// But after each full pass over the other members, the next request is due only one election timeout after the
+    /// previous request.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

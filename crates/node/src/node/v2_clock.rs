@@ -35,8 +35,9 @@ impl Reading {
 /// The clock readings that a member keeps.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
-    /// The newest v2 time in the applied log, paired with the moment at which this member applied that entry. The entry
-    /// took some time to get here, so a time extrapolated from this reading is slightly behind the leader's.
+    /// The v2 time in the newest applied entry that has one, and the moment at which this member applied that entry.
+    /// The leader wrote the entry a little earlier, so a clock that continues from this reading is slightly behind the
+    /// leader's clock.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
     /// The v2 clock that this member runs while it leads. A new leader continues from the last v2 time in the log, so

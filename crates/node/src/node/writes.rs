@@ -20,9 +20,10 @@ use quorate_store::store::Position;
 const CATCH_UP_FACTOR: usize = 32;
 /// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied. Most
-/// client commands are already refused at the lower [`BACKLOG_BYTES_MAX`]. Lease renewals and revocations are not, and
-/// may use the room between the two limits.
+/// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied.
+///
+/// Most client commands are already refused at a lower limit, [`BACKLOG_BYTES_MAX`]. Lease renewals and revocations are
+/// exempt from that lower limit, but not from this one.
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
@@ -102,9 +103,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // The entries in `applies_held` precede the snapshot, so the store must get them first. They were
-                // waiting for their commit index to reach the disk, so that a crash cannot undo them. They can skip
-                // that wait, because installing the snapshot makes their effects durable.
+                // The committed entries in `applies_held` precede the snapshot, so pass them to the store first.
+                // Normally they wait until the commit index is on disk, so that a crash cannot undo them. That wait is
+                // unnecessary here, because the snapshot includes these entries and is durable once installed.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -122,7 +123,8 @@ impl Node {
             self.writes.push_back(write);
             self.release_writes();
         } else if let Some(last) = self.writes.back_mut() {
-            // The round needs no write of its own, but its messages must wait for the writes in flight.
+            // This round of Raft's output has nothing to write. But its `messages_persisted` may be sent only when all
+            // earlier writes are durable, so attach them to the newest write.
             last.round = round.number;
             last.messages.extend(round.messages_persisted);
         } else {
@@ -151,15 +153,19 @@ impl Node {
         }
     }
 
-    /// Returns whether a leader's messages must wait until its writes are durable. Normally the messages are sent at
-    /// once. Both exceptions below concern a sole voter, which has no other voter to restore what it loses in a crash.
+    /// Returns whether this leader must delay its messages until its writes are durable.
+    ///
+    /// Normally a leader sends its messages at once. The two exceptions below apply to a leader that is the only voter.
+    /// If such a leader loses unsynced state in a crash, no other voter can restore that state.
     fn must_hold_messages(&self, changes_members: bool) -> bool {
-        // A sole voter becomes the leader before its new term is on disk. If it sent entries to a learner and then
-        // crashed, it would lead that term a second time, and could send other entries with the same index and term.
+        // A sole voter becomes the leader before its new term is on disk. Suppose that it sends entries to a learner
+        // and then crashes. After the restart it is elected in the same term again, and may send the learner different
+        // entries with the same index and term.
         let is_term_unwritten = self.durable_term < self.hard_state.term;
 
-        // The removal of the last other voter must not be announced before this member's commit index is on disk. The
-        // removed voter could leave for good, and after a crash this member would wait forever for its vote.
+        // Suppose that this leader has just committed the removal of the only other voter. If that voter learns of its
+        // removal, it shuts down for good. If this leader then crashes before the commit index is on disk, it restarts
+        // with the old membership and waits forever for the removed voter's vote.
         let is_change_unwritten = changes_members || !self.applies_held.is_empty();
 
         self.consensus.is_leader() && (is_term_unwritten || (is_change_unwritten && self.consensus.is_sole_voter()))
@@ -237,8 +243,8 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Raft's applied index cannot pass the end of the durable log, so it may lag behind the store's. The durable
-        // log has just grown, so let Raft catch up.
+        // `Consensus::applied` caps Raft's applied index at the last durable entry, so that index may be lower than the
+        // store's applied index. More entries are durable now, so report the store's index to Raft again.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -256,12 +262,14 @@ impl Node {
         self.consensus.trim(self.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
     }
 
-    /// Lets `trim` drop the log entries that were kept for followers that catch up from a snapshot. Runs once per tick.
+    /// Unpins the log entries that followers no longer need for catching up from a snapshot. Runs once per tick.
     ///
-    /// Such a follower needs the entries after its snapshot, and a `Pin` keeps them in memory. The pin is removed when
-    /// the follower has caught up, has left the cluster, or has been silent for two election timeouts.
+    /// A follower that was sent a snapshot needs the entries after it, so a `Pin` keeps `trim` from dropping them. The
+    /// pin is removed when the follower has caught up, has left the cluster, or has been silent for two election
+    /// timeouts.
     ///
-    /// A newly built snapshot may have no receiver yet. The entries after it are kept for two election timeouts.
+    /// A newly built snapshot may not have been sent to any follower yet. The entries after it are kept for two
+    /// election timeouts.
     pub(super) fn unpin_snapshots(&mut self) {
         let consensus = &self.consensus;
         let ticks = self.ticks;

@@ -20,9 +20,9 @@ pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number of an end mark: an empty frame that says "this segment has a successor". The writer appends the end
-/// mark after it has created the next segment. So if recovery finds an end mark in the last segment, a newer segment
-/// file is missing.
+/// The frame number that identifies an end mark, which is an empty frame that means "another segment follows". The
+/// writer appends it to a segment after creating the next segment. So if recovery finds an end mark in the last
+/// segment, a newer segment file is missing.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;
@@ -165,8 +165,10 @@ pub(super) fn encode_frame<'a>(
     seal(&mut buffer[..FRAME_HEADER_BYTES]);
 }
 
-/// Converts a file offset to the form in which a frame's header stores it. Each frame records its own offset, so a copy
-/// of a frame at another offset, such as inside a client's value, is invalid.
+/// Converts a file offset to the form in which a frame's header stores it.
+///
+/// A frame is valid only at the offset that its header names. So a copy of a frame elsewhere in the file, such as
+/// inside a client's value, is never mistaken for a real frame.
 fn place_of(offset: u64) -> u32 {
     (offset / FRAME_ALIGNMENT) as u32
 }

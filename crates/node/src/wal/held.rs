@@ -13,7 +13,7 @@ use std::io;
 /// File name suffix of a held segment.
 const ENDING: &str = ".held";
 
-/// The held segments, and the rule that decides which segments to hold.
+/// The old segments that are kept on disk ("held") for a continuous backup, and the limits on which ones to keep.
 pub(super) struct Held {
     /// The held segments, oldest first.
     segments: VecDeque<Sealed>,

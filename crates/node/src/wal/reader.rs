@@ -154,9 +154,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // Every applied entry is committed, even if the commit index in the log lags behind. So raise
-                // `committed` to `applied`. This is safe only now that the whole log is read. While frames are
-                // unread, one of them may still replace an entry in `self.entries`.
+                // The whole log has been read. Every applied entry is committed, even if the commit index in the log
+                // lags behind, so raise `committed` to `applied`. Raising it earlier would be unsafe, because an unread
+                // frame could still replace an entry in `self.entries`.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -169,8 +169,8 @@ impl LogReader {
         let Some(place) = &mut self.place else { return Ok(false) };
         let mut records = place.next()?;
         if records.is_none() {
-            // This segment has no further frame, so look for the next segment file. Sequence numbers may be missing in
-            // between, because the writer may have deleted old segments that this reader has not read yet.
+            // This segment has no further frame, so look for the next segment file. Its sequence number may be more
+            // than one higher, because the writer may have deleted segments that this reader has not read yet.
             let segments = segments(&*self.disk, &self.folder)?;
             let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
             // Read the current segment once more. Since the first attempt, the writer may have added a last frame to it
@@ -214,8 +214,8 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // This record names the last entry of the previous segment, and this reader's last entry differs.
-                    // There are two possible causes:
+                    // A `Position` record names the last entry of the previous segment. Here that is not the last entry
+                    // that this reader has seen. There are two possible causes:
                     // - The writer deleted segments that this reader had not read. `continue_after` skips the gap.
                     // - `seek` set `next` to an entry in the middle of this segment. `continue_after` does nothing.
                     self.continue_after(index);

@@ -98,8 +98,9 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// The sequence number of the first segment in `recovered`, if `recovered` reaches the end of the log. It is `None`
-    /// if `recovered` holds only the part before the damage, or if nothing was usable.
+    /// The sequence number of the segment at which `recovered` starts. It is set only if the log could be read from
+    /// that segment to its end. It is `None` if `recovered` holds only the part before the damage, or if nothing was
+    /// usable.
     pub(super) first_sequence: Option<u64>,
 }
 
@@ -114,8 +115,8 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
     for sequence in sequences(disk, folder).unwrap_or_default() {
         let mut found = LogFiles::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
-            // The replayed log is usable if it starts early enough to continue from `applied_index`. It must also have
-            // at least one record, because only records tell where the log starts and what Raft's hard state is.
+            // The replayed log is usable if it starts no later than the entry after `applied_index`. It must also have
+            // at least one record, because otherwise its start and Raft's hard state are unknown.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
                 return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
@@ -303,8 +304,9 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 /// Only format version 1 needs this check. Its frames do not start with a secret random number, so an old client value
 /// in a reused segment file can look like a frame.
 ///
-/// A real end mark (a frame numbered `SUCCEEDED`) lies at distance 0. Any other real frame comes after the frames
-/// `next_frame..number`, so at least their headers must fit into `distance`.
+/// A real end mark (a frame numbered `SUCCEEDED`) lies at distance 0. Any other real frame must leave room for the
+/// frames before it. For example, if `next_frame` is 7 and `number` is 10, `distance` must have room for at least the
+/// headers of frames 7, 8 and 9.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -378,11 +380,12 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // A new leader overwrote the log from `entry.index` on, and the old entry at that index was in a segment
-            // that has since been removed. All entries replayed so far are later ones, so they were overwritten too.
+            // `entry` lies at or before the start of the replayed log. This happens if a new leader overwrote the log
+            // from `entry.index` on, and the segment with the old entry at that index has since been removed. All
+            // entries replayed so far have higher indexes, so they were overwritten too.
             //
-            // A segment is removed only after the store has applied every index in it. So the store does not need
-            // `entry` either, and the log can start right after it.
+            // A segment is removed only after the store has applied every index in it. So the store has already applied
+            // `entry.index`, and the log can start right after `entry`.
             log.entries.clear();
             log.start = SnapshotPoint { index: entry.index, term: entry.term, ..SnapshotPoint::default() };
             return Ok(());
