@@ -150,8 +150,9 @@ fn malformed(method: Method, status: Status) -> Status {
     }
 }
 
-/// Returns the error that etcd would send for `method`. etcd's lock and election services send an error's text with the
-/// gRPC code `Unknown`, except for the error that the server is stopping. Errors of other services stay as they are.
+/// Returns the error that etcd would send for `method`. etcd's lock and election services keep an error's text, but
+/// replace its gRPC code with `Unknown`. Only the error `STOPPED` (the server is stopping) keeps its code. Errors of
+/// other services are returned unchanged.
 pub(super) fn failed(method: Method, status: Status) -> Status {
     let is_untyped = [Method::Lock.service(), Method::Campaign.service()].contains(&method.service());
     if is_untyped && status != STOPPED { Status { code: Code::Unknown, ..status } } else { status }

@@ -1,19 +1,24 @@
-//! Decides when a watch stream gets progress notifications that its client has not requested.
+//! Speeds up consistent reads in Kubernetes with extra progress notifications, which the client has not requested.
 //!
 //! For a consistent read, the Kubernetes API server reads the current revision, and waits until its watch has reached
-//! it. It requests progress for that, but pauses for 100 ms after each request, so a read within the pause waits for its
-//! end. A stream that requests progress in this rhythm therefore gets notifications during the pause. After the pause
-//! the API server requests progress at once when it needs to, so a stream without readers has no timer and no cost.
+//! that revision. To learn the watch's revision, it sends a progress request. But it pauses for 100 ms after each such
+//! request, so a read that arrives during the pause would have to wait until the pause ends.
 //!
-//! A timer triggers the notifications, because reads cannot: the client spreads its reads over all members, and most
-//! of them never reach the member that serves the watch.
+//! This module detects a client that sends progress requests in this rhythm, and gives its stream extra notifications
+//! during each pause. After the pause they are not needed, because the API server can send a new request at once. So a
+//! stream needs no timer and costs nothing while the API server serves no reads.
 //!
-//! Only clients of Go's gRPC library get notifications, as the API server is one. A proxy would otherwise pass them to all
-//! clients that share a watch, and the proxy of release 0.2.0 can pass on progress that is older than a client's events.
+//! A timer triggers the extra notifications. The reads cannot trigger them, because the client spreads its reads over
+//! all members. Most reads never reach the member that serves the watch.
 //!
-//! The hub alone decides which revision a stream has reached. This module only makes further requests to it. Their
-//! results carry the id of each watcher, like the periodic notifications of `progress_notify`, whose rate the API leaves
-//! to the server. So a client cannot mistake one for the reply to its own request.
+//! Only clients that use Go's gRPC library, as the API server does, get extra notifications. This excludes Quorate's
+//! gRPC proxy, which would forward them to all clients that share a watch. The proxy of release 0.2.0 could even send a
+//! client a notification that is older than the events that the client has already received.
+//!
+//! Only the store's watch hub decides which revision a stream has reached. This module just asks the hub more often;
+//! each such query is called a check. The result of a check is sent to each watcher under its own watch id, so a client
+//! cannot mistake it for the reply to a progress request. It looks like a periodic notification for `progress_notify`,
+//! and the API lets the server choose how often to send those.
 
 use crate::request::every;
 use std::collections::BTreeSet;
@@ -21,34 +26,39 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::time::Interval;
 
-/// Time between two checks of a stream's progress.
+/// Time between two checks. A check asks the store's watch hub which revision the stream has reached.
 const CHECK_PERIOD: Duration = Duration::from_millis(5);
 
-/// Number of checks after each request. They cover the API server's pause, even if its timer is 50 ms late.
+/// Number of times that a stream's progress is checked after each progress request of the client. The Kubernetes API
+/// server pauses for 100 ms after such a request. The checks last 150 ms, in case its timer is late.
 const CHECKS_PER_REQUEST: u32 = 30;
 
-/// A request is rapid if it follows the previous one within this time. A client that polls each second is not rapid.
+/// A progress request counts as rapid if it follows the previous one within this time. The requests of a client that
+/// polls once a second do not count.
 const RAPID_GAP_MAX: Duration = Duration::from_millis(250);
 
-/// Number of rapid requests that a stream must make before it gets notifications.
+/// Number of rapid progress requests (see `RAPID_GAP_MAX`) that a client must send before its stream gets extra
+/// progress notifications.
 const RAPID_REQUESTS_MIN: u32 = 2;
 
-/// A stream's rapid requests are forgotten after this time without any request.
+/// If a client sends no progress request for longer than this, its count of rapid requests is reset to 0.
 const IDLE_GAP_MAX: Duration = Duration::from_secs(10);
 
-/// A stream with more watchers gets no notifications, because each watcher needs a response of its own.
+/// Maximum number of watchers on a stream that gets extra progress notifications. The limit bounds their cost, because
+/// each watcher needs a response of its own.
 const WATCHERS_MAX: usize = 8;
 
-/// The recipients of a revision that all watchers of the stream have reached.
+/// The recipients of a progress notification from the store's watch hub.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Recipients {
-    /// The revision is the reply to the client's request.
+    /// The notification answers the client's progress request, and is sent once for the whole stream.
     Stream,
-    /// Each of these watchers gets a notification. The list is empty if the revision has not moved.
+    /// The client has not requested the notification. It is sent to each watcher with one of these ids. The list may be
+    /// empty, for example if the revision has not advanced since the previous notification.
     Watchers(Vec<i64>),
 }
 
-/// The state of one watch stream.
+/// The state that decides when one watch stream gets progress notifications that its client has not requested.
 #[derive(Default)]
 pub(super) struct EagerProgress {
     is_go_client: bool,
@@ -57,19 +67,20 @@ pub(super) struct EagerProgress {
     /// Time of the client's latest progress request.
     requested_at: Option<Instant>,
     rapid_requests: u32,
-    /// Whether the client's latest progress request has no reply yet.
+    /// Whether the client still waits for the reply to its latest progress request.
     is_reply_owed: bool,
-    /// Whether a check was ever due. Until then, all progress from the hub is a reply to the client.
+    /// Whether `poll_check` has ever told the stream to ask the watch hub for progress. While this is false, each
+    /// progress notification for the whole stream must be a reply to a request of the client.
     has_checked: bool,
     checks_left: u32,
-    /// The timer of the checks. It exists only while checks are left.
+    /// The timer that triggers the progress checks. It is `None` when no checks remain.
     timer: Option<Interval>,
-    /// The latest revision that the stream was told.
+    /// The revision in the latest progress notification that the watch hub delivered for the whole stream.
     reported_revision: i64,
 }
 
 impl EagerProgress {
-    /// Creates the state of a stream whose client names itself with this `User-Agent`.
+    /// Creates the state for a new watch stream. `user_agent` tells which gRPC library the client uses.
     pub(super) fn new(user_agent: &str) -> Self {
         Self { is_go_client: user_agent.contains("grpc-go/"), ..Self::default() }
     }
@@ -84,7 +95,8 @@ impl EagerProgress {
         self.subscribers.remove(&watch_id);
     }
 
-    /// Records a progress request of the client, and schedules the checks that follow it.
+    /// Records a progress request from the client. If the client sends such requests in rapid succession, also
+    /// schedules the checks that produce extra progress notifications.
     pub(super) fn note_request(&mut self, now: Instant) {
         match self.requested_at.replace(now).map(|previous| now - previous) {
             Some(gap) if gap <= RAPID_GAP_MAX => self.rapid_requests = self.rapid_requests.saturating_add(1),
@@ -95,8 +107,8 @@ impl EagerProgress {
         self.checks_left = if self.rapid_requests >= RAPID_REQUESTS_MIN { CHECKS_PER_REQUEST } else { 0 };
     }
 
-    /// Returns whether the stream, which has `watchers` watchers, must request progress from the hub now. Wakes the
-    /// task when the next check is due.
+    /// Returns whether the stream must ask the watch hub for its progress now. `watchers` is the stream's number of
+    /// watchers. If more checks are scheduled, the task is woken when the next one is due.
     pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, watchers: usize) -> bool {
         if !self.serves(watchers) {
             self.checks_left = 0;
@@ -114,19 +126,21 @@ impl EagerProgress {
         is_due
     }
 
-    /// Returns who must be told that the stream, which has `watchers` watchers, has reached `revision`.
+    /// Returns the recipients of a progress notification for `revision`. `watchers` is the stream's number of watchers.
     pub(super) fn recipients(&mut self, revision: i64, watchers: usize) -> Recipients {
         let has_moved = std::mem::replace(&mut self.reported_revision, revision) < revision;
         if std::mem::take(&mut self.is_reply_owed) || !self.has_checked {
             return Recipients::Stream;
         }
 
-        // The hub may have delayed the result of a check, and the client may have created watchers meanwhile.
+        // Test again whether the stream qualifies for extra notifications. The watch hub may deliver a notification
+        // some time after it was asked, and the client may have created more watchers in the meantime.
         let is_wanted = has_moved && self.serves(watchers);
         Recipients::Watchers(if is_wanted { self.subscribers.iter().copied().collect() } else { Vec::new() })
     }
 
-    /// Returns whether the stream is of a Go client and has few watchers, and all of them asked for `progress_notify`.
+    /// Returns whether the stream qualifies for extra progress notifications. Its client must use Go's gRPC library, it
+    /// must have 1 to `WATCHERS_MAX` watchers, and all of them must have asked for `progress_notify`.
     fn serves(&self, watchers: usize) -> bool {
         self.is_go_client && (1..=WATCHERS_MAX).contains(&watchers) && self.subscribers.len() == watchers
     }

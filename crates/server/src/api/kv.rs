@@ -30,8 +30,8 @@ const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Divisor that converts the store's units of work into the units of the thread's scheduler (`turns::made`). One unit
-/// of the scheduler is the time to encode one byte of a reply.
+/// Divide an amount of the store's work (see its `apply::cost`) by this constant before reporting it to the thread's
+/// scheduler (`turns::made`). The scheduler uses a different unit: the time to encode one byte of a reply.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -66,8 +66,8 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
     Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
 }
 
-/// Reads a key or a range of keys. If the reply may be large, this function waits until the thread's round-robin
-/// scheduler picks the connection (`turns::next`). The caller can then encode the reply without waiting again.
+/// Reads a key or a range of keys. If the reply may be large and therefore slow to encode, this function also lets the
+/// thread's other connections run (`turns::next`). The caller can then encode the reply without waiting again.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;
@@ -183,8 +183,9 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
     }
 
     match call.member().read_barrier().await {
-        // The read was refused, for example because the cluster has no leader. The client sent a write, and should not
-        // get the error of a read. So return `None`, which makes the caller propose the transaction.
+        // The read barrier was refused, for example because the cluster has no leader. The client sent a write, so it
+        // should get the result of a write, not a read error. Returning `None` makes the caller propose the
+        // transaction.
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }

@@ -280,8 +280,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.large = large.into();
         self.unsent = unsent.into();
 
-        // Only about `CHUNK_BYTES` were taken, and the watch hub may have more. Set the flag again, so that the next
-        // poll takes the rest.
+        // `next_with_large` returns only about `CHUNK_BYTES`, so the watch hub may have more deliveries. Set
+        // `is_signaled` again, so that the next poll asks for them.
         self.wakeup.is_signaled.store(true, Ordering::Release);
         self.reauthorize(chunk);
         self.send_pending(chunk, started)?;
@@ -289,8 +289,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         // Count the events that did not fit into the chunk against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
             // The batches in `large` may share their events, so a sum could count the same memory many times. Use the
-            // size of the largest batch as an estimate. Add twice the message size limit for `read_ahead`, which can
-            // grow to about that size.
+            // size of the largest batch as an estimate. Also count the buffer `read_ahead`, which can grow to about
+            // twice the message size limit.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -306,7 +306,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             return Ok(());
         };
 
-        // Read events until they fill a fragment, or the batch has no more.
+        // Encode events of the batch until there are enough for one response of maximum size, or none is left.
         let gate = self.request.gate();
         let mut bytes: usize = self.read_ahead.iter().map(Bytes::len).sum();
         while bytes <= gate.message_bytes_max()

@@ -41,8 +41,8 @@ pub(crate) type Admission = BoxFuture<'static, Result<(), Status>>;
 /// The class of a call, which decides which of the operator's limits apply to it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Demand {
-    /// The call renews or releases a lease, a lock or a leadership. Rate limits do not delay it, but it is refused if
-    /// the operator has blocked its user or address.
+    /// The call renews or revokes a lease, releases a lock, or resigns from an election. Rate limits do not delay such
+    /// a call, but it is refused if the operator has blocked its user or address.
     Upkeep,
     Read,
     Write,
@@ -69,9 +69,9 @@ impl Authorized {
         self.admit_demand(demand, act)
     }
 
-    /// Returns whether the request looks like the release of a lock or of an election's leadership: it deletes a single
-    /// key that has a lease. Returns false for a transaction whose comparison currently fails, because it would delete
-    /// nothing.
+    /// Returns whether the request seems to release a lock or to resign from an election. That is assumed if it deletes
+    /// a single key that has a lease. Returns false for a transaction whose comparison currently fails, because it
+    /// would delete nothing.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
@@ -239,8 +239,8 @@ impl Gate {
     /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
     /// began before the block.
     ///
-    /// A connection that was opened after the last change of the limits stays open. It has no such calls, because the
-    /// block has refused them from the start. Keeping it open lets the client receive the error that explains the
+    /// A connection stays open if it was opened after the operator last changed the limits. The block has applied to it
+    /// from the start, so it has no calls to end. Keeping it open lets the client receive the error that explains the
     /// block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {

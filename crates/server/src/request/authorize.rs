@@ -21,20 +21,21 @@ const LEASE_WORK: u64 = 128;
 /// How up to date the users and roles must be when a request is authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
-    /// Uses the state that this member has applied. This works without a leader.
+    /// Uses the users and roles as this member has them now, although they may be stale. This works without a leader.
     Applied,
-    /// First waits until this member has applied all acknowledged writes (a read barrier), and then uses that state.
-    /// The wait also makes the handler's reads linearizable.
+    /// First waits until this member has applied all acknowledged writes (a read barrier), and then checks the
+    /// permission. The wait also makes the handler's reads linearizable.
     Linearizable,
-    /// Uses the state that this member has applied. If the check fails, the member catches up with the leader and
-    /// checks again, because the permission may have been granted a moment ago.
+    /// Uses the users and roles as this member has them now. If the check fails, the member catches up with the leader
+    /// and checks again, because the permission may have been granted a moment ago.
     ///
-    /// The check can also pass although the permission has just been revoked. So the apply loop checks a write again,
-    /// and a handler checks again after it reads. Lease renewals that bypass the log get no second check.
+    /// The check can also pass although the permission has just been revoked. So a write is checked again by the apply
+    /// loop, and a read is checked again by its handler after reading. Lease renewals that bypass the Raft log get no
+    /// second check.
     Provisional,
 }
 
-/// The reason why the applied state does not authorize a request.
+/// The reason why a request is refused: its auth token was not accepted, or its user lacks the permission.
 enum Refusal {
     Token(Unidentified),
     Rights(AuthError),
@@ -124,7 +125,7 @@ impl Request {
         Ok(Authorized::new(self, who, mark))
     }
 
-    /// Identifies the user of a call that has failed before its authorization, so that operators see whose call it was.
+    /// Identifies the user of a call that failed before it was authorized, so that operators can see who sent the call.
     pub(super) fn identify_late(&self) {
         if self.gate.handle.reader().auth_enabled()
             && self.user().is_none()

@@ -29,8 +29,8 @@ pub(super) enum Principal {
 }
 
 impl Principal {
-    /// Returns the user as a `Caller`, the form in which the store checks permissions and a command names its user.
-    /// Returns `None` if there is no user.
+    /// Returns the user as a `Caller`, or `None` if there is no user. The store's permission checks take a `Caller`,
+    /// and proposed commands carry one.
     pub(super) fn caller(&self, reader: &StoreReader) -> Option<Caller> {
         match self {
             Self::Unidentified | Self::Anonymous => None,
@@ -100,8 +100,8 @@ impl Authorized {
         self.gate().header(revision)
     }
 
-    /// Returns whether authorization looked at the client's credentials, even if it found none. It does not look while
-    /// authentication is off, or if the method is public.
+    /// Returns whether authorization tried to identify the client. This is true even if the client sent no credentials.
+    /// It is false if authentication was off or the method is public.
     pub(crate) fn is_identified(&self) -> bool {
         !matches!(self.who, Principal::Unidentified)
     }

@@ -35,8 +35,8 @@ fn any_of_txn(txn: &TxnRequest, test: &mut Test<'_>) -> bool {
     in_operations || txn.compare.iter().any(|compare| test(&compare.key, &compare.range_end))
 }
 
-/// Returns the first key that a request names, for the statistics of the busiest keys. `bytes_max` limits how much of
-/// the key is copied. The key of a `Range` or a `Put` needs no copy, because its `Bytes` are shared, so it is not cut.
+/// Returns the first key that a request names, for the statistics of the busiest keys. The key of a `Range` or a `Put`
+/// is returned whole, because cloning its `Bytes` is cheap. Any other key is copied, and cut to `bytes_max`.
 pub(super) fn first(act: Act<'_>, bytes_max: usize) -> Option<Bytes> {
     match act {
         Act::Range(range) => Some(range.key.clone()),

@@ -64,9 +64,9 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Capacity of `Gate::costly_writes`, the queue for writes whose cost depends on the stored data. It limits the total
-/// work (estimated CPU time to apply) of such writes in flight. The capacity exceeds `WORK_MAX`, the limit for a single
-/// write, so that light writes can proceed while a write of maximum work is in flight.
+/// Maximum total work (estimated CPU time to apply) of the writes in flight whose cost depends on the stored data. This
+/// is the capacity of the queue `Gate::costly_writes`. It exceeds `WORK_MAX`, the limit for a single write, so that
+/// light writes can proceed while the heaviest possible write is in flight.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -77,7 +77,7 @@ const RENEWALS_MAX: usize = 8_192;
 /// A signal that becomes true when the server stops.
 pub(crate) type Stopping = Receiver<bool>;
 
-/// The settings of the services.
+/// The settings that request handlers need.
 pub(crate) struct Settings {
     /// The value of `--election-timeout`. If a client requires a leader, its stream checks at this interval that the
     /// member has a leader.
@@ -112,9 +112,10 @@ pub(crate) struct Gate {
     throttles: throttle::Throttles,
     space: space::Space,
     write_window: write_window::WriteWindow,
-    /// Fair queue for writes whose cost depends on the data, weighted by their work.
+    /// Fair queue for writes whose cost depends on the stored data. It limits their total estimated work in flight.
     costly_writes: Arc<FairQueue>,
-    /// Fair queue for long reads. It admits as many at a time as there are client threads.
+    /// Fair queue for long reads, which run on blocking threads. The number of such reads that run at the same time is
+    /// limited to `Settings::client_threads`.
     long_reads: Arc<FairQueue>,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
@@ -214,7 +215,7 @@ pub(crate) struct Request {
     command: AtomicU64,
     /// Whether the request is a transaction without puts and deletions.
     reads_only: AtomicBool,
-    /// The memory permit for the decoded message and its copies.
+    /// Counts the decoded request message, and the handler's copies of it, against the connection's memory limit.
     decoded: Mutex<Option<MemoryPermit>>,
     notes: account::Notes,
 }

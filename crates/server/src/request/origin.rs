@@ -12,9 +12,9 @@ use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::method::Method;
 use std::sync::Arc;
 
-/// Number of times that a handler is assumed to copy a request's bytes. For example, the lock service copies a lock's
-/// name into keys, ranges and transactions. `decoded_bytes` adds these copies to its estimate of the request's memory,
-/// except for requests to the KV service.
+/// Assumed number of copies that a handler makes of a request's bytes. For example, the lock service copies a lock's
+/// name into keys, ranges and transactions. `decoded_bytes` includes these copies when it estimates a request's memory.
+/// For requests to the KV service, it assumes no copies.
 const COPIES: usize = 8;
 /// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such
 /// messages together use little memory.
@@ -27,7 +27,7 @@ pub(crate) enum ClientProtocol {
     Json,
     WebSocket,
     V2,
-    /// An HTTP page that requires authentication.
+    /// An HTTP request for a page that requires authentication.
     Page,
     /// The peer port, which accepts requests to promote a learner, as etcd's peer port does.
     Peer,
@@ -85,7 +85,7 @@ impl Origin {
     }
 
     /// Reserves `bytes` of memory for decoding a message, as estimated by [`Self::decoded_bytes`]. Fails with `NO_ROOM`
-    /// if too little memory is free. A large message first waits for its connection's turn on this thread.
+    /// if too little memory is free. For a large message, first lets the thread's other connections run.
     pub(crate) async fn reserve_decoding(&self, bytes: usize) -> Result<MemoryPermit, Status> {
         // Decoding a large message keeps this thread busy. So first wait in `turns::next`, which lets the connections
         // of this thread take turns at expensive work. Reserve the memory after that wait, because it is not needed

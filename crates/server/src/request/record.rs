@@ -71,8 +71,7 @@ impl Record {
         self.method
     }
 
-    /// Returns the object in which the call notes its progress for its tracing span, or `None` if the call is not
-    /// traced.
+    /// Returns the `Stages` in which the call records its progress for tracing, or `None` if the call is not traced.
     pub(crate) fn stages(&self) -> Option<Arc<Stages>> {
         self.span.as_ref().map(|span| span.stages())
     }
@@ -158,7 +157,7 @@ fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, second
     let counters = metrics.method(method);
     counters.handled[code as usize].increment();
     if code != Code::Ok && method.kind() == Kind::Unary {
-        // etcd counts the error of a unary call as a sent message.
+        // As in etcd, the error response of a unary call counts as a sent message.
         counters.messages_sent.increment();
     }
 

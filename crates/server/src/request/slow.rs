@@ -33,9 +33,9 @@ const NOT_COUNTED: i64 = -1;
 /// The outcome of a call, as far as the log line needs it.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome<'a> {
-    /// One framed message.
+    /// The reply was a single message. The bytes include the header of its gRPC frame.
     Message(&'a Bytes),
-    /// A message that was sent in pieces, with its total length including the frame head.
+    /// The reply was streamed in chunks. The number is its total size in bytes, including the gRPC frame header.
     Pieces(u64),
     /// The call failed with this error.
     Refused(&'a Status),
@@ -48,8 +48,8 @@ pub(super) fn log_if_slow(record: &Record, request: &Bytes, answer: Outcome<'_>,
     }
 }
 
-/// Returns whether calls of a method can be logged as slow. Streams are not, and neither are calls that wait for other
-/// clients (locks, elections), because clients decide how long these take.
+/// Returns whether calls of a method can be logged as slow. This excludes streams, and calls that wait for other
+/// clients (locks, elections), because their duration depends on the clients.
 pub(super) fn is_logged(method: Method) -> bool {
     method.kind() == Kind::Unary && !method.has(Property::Waits)
 }

@@ -23,7 +23,8 @@ use tokio::time::{sleep, timeout};
 /// The interval at which the first write in the queue (`Space::line`) tries again to reserve room. Room may become
 /// available when the writes in flight are applied and release their reservations.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
-/// A write up to this size does not queue behind writes that wait for space, if it fits below the quota at once.
+/// A write up to this size may overtake the writes that are waiting for space, provided that it can reserve its own
+/// space at once.
 const SMALL_BYTES: u64 = 4 << 10;
 
 /// Tracks how much of the storage quota is reserved for this member's writes in flight.
@@ -113,7 +114,8 @@ impl Space {
         }
     }
 
-    /// Repeats `attempt` until the write gets room. Returns `None` if the write does not fit into the quota.
+    /// Calls `attempt` repeatedly until it has reserved `bytes` of the quota. Returns `None` if waiting cannot help:
+    /// the write would not fit even with no other write in flight, or a space alarm forbids it.
     async fn wait_in_line<'a>(
         &'a self,
         member: &MemberHandle,
@@ -178,8 +180,8 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
 
 /// Raises this member's space alarm unless it is already active, and returns the error `NoSpace` for the refused write.
 ///
-/// The alarm is `SHORTAGE`, which still admits the small writes that applications need on a full store. With
-/// `sticky_nospace` it is etcd's NOSPACE, which refuses every put.
+/// By default the alarm is `SHORTAGE`. It still admits small writes that applications need on a full store, such as
+/// heartbeats. With `--quorate-sticky-nospace`, the alarm is etcd's NOSPACE, which refuses every put.
 async fn raise_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };

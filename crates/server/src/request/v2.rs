@@ -105,8 +105,8 @@ impl V2Request {
         Some(self.as_caller(Principal::V2User(user.name.into())))
     }
 
-    /// Authorizes a request for something that only root may change: the list of members, or whether v2 auth is on.
-    /// A write is checked by [`Self::authorize_root`], and a read by [`Self::authorize_page`].
+    /// Authorizes a request that reads or changes the list of members, or the setting that turns v2 auth on. A write
+    /// needs the role root ([`Self::authorize_root`]). A read is checked by [`Self::authorize_page`].
     pub(crate) async fn authorize_change(&self) -> Option<Authorized> {
         if self.writes { self.authorize_root().await } else { self.authorize_page().await }
     }

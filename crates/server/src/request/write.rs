@@ -1,9 +1,10 @@
-//! Admission control for writes: a write is measured, queued and given room below the quota before it is proposed.
+//! Admission control for writes. Before the member proposes a write, it limits the write's cost and reserves space for
+//! it within the storage quota.
 //!
-//! If the cost of a write depends on the stored data, the member measures it first, and adds a margin. The result is
-//! the write's allowance: the most that it may cost when it is applied. The write waits in a fair queue for a permit
-//! for that much work, and carries the allowance into the log. This bounds the work that waits for the apply loop,
-//! however many such writes clients send.
+//! If the cost of a write depends on the stored data, the member measures the cost first, and adds a margin. The result
+//! is the write's allowance: the most that it may cost when it is applied. The write then waits in a fair queue until
+//! it gets a permit for that much work. Its log entry includes the allowance, so that the apply loop can enforce it.
+//! This bounds the work that waits for the apply loop, no matter how many such writes clients send.
 
 use super::Authorized;
 use super::fair_queue::Permit;
@@ -29,16 +30,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// The factor by which measuring a write's cost is faster than applying the write. `await_turn` divides the write's
-/// work by this factor, and reports the result to the thread's scheduler (`turns`) as the work of measuring.
+/// Measuring a write's cost is about this many times faster than applying the write. `await_turn` uses this ratio to
+/// tell the thread's scheduler (`turns`) how much work the measuring took.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
     /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
     /// again, in log order.
     ///
-    /// This method and [`Self::send`] are not `async fn`. The future of an `async fn` keeps space for its arguments, so
-    /// each of the two would add the size of an `Operation` to the future of every put.
+    /// This method and [`Self::send`] are not `async fn`, in order to keep the future of every put small. An `async fn`
+    /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
         if cost::needs_allowance(&operation) {
             Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
@@ -97,8 +98,8 @@ impl Authorized {
         Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
     }
 
-    /// Estimates the cost of a write, or returns `None` if its work exceeds `work_max`. A value that the user may not
-    /// read counts with the largest possible size, so the estimate does not reveal its real size.
+    /// Estimates the cost of a write, or returns `None` if the estimated work exceeds `work_max`. If the user may not
+    /// read a stored value, the estimate assumes the largest possible size for it, so as not to reveal the real size.
     pub(crate) fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
         let largest = self.gate().message_bytes_max() as u64;
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
@@ -123,13 +124,14 @@ impl Authorized {
                 Some(room) => room,
                 None => gate.space.reserve(member, bytes, || self.is_upkeep(&operation)).await?,
             };
-            // Enter the write window last, so that a write holds its place there only while it waits for the log.
+            // Enter the write window only after the space is reserved. Otherwise a write that waits for space would
+            // occupy a place in the window, and keep other writes out.
             let _place = if gives_way { self.enter_window(bytes).await } else { None };
             self.send_within(room, operation, allowance).await
         }))
     }
 
-    /// Proposes the operation, and keeps `room` reserved until the command has an outcome.
+    /// Proposes the operation. `room` is its reservation in the storage quota, and is kept until the outcome is known.
     fn send_within<'a>(
         &'a self,
         mut room: Reserved<'a>,

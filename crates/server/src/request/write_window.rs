@@ -1,11 +1,13 @@
-//! Limits how many writes of flooding connections are in progress while the member also has a modest client.
+//! Keeps a connection that floods the member with writes from delaying clients that send few requests.
 //!
-//! All writes share one log, and are applied in its order. A modest client's write therefore waits for every write that
-//! was proposed before it. With the window, the surplus writes of a flood wait here instead, where they delay nobody
-//! else. A flood gets less throughput in return, so the window applies only while [`floods::is_crowded`].
+//! All writes share one log, and are applied in log order. So each write waits for all writes that were proposed before
+//! it. The write window limits how many writes of flooding connections are in flight. Their other writes wait here
+//! and are not proposed yet, so they delay no other client. This lowers the throughput of the flooding connections. The
+//! window is therefore used only while the member also has a lightly loaded connection ([`floods::is_crowded`]).
 //!
-//! The window grows with the time that replication takes. A fixed window would starve a flood on slow disks, and there
-//! the other clients wait for the disks much longer than for the flood's writes.
+//! The window grows when replication gets slower, because a fixed window would starve the flooding connections on slow
+//! disks. The larger window costs the other clients little: on slow disks, they wait much longer for the disks than for
+//! the additional writes.
 
 use super::Authorized;
 use super::fair_queue::{FairQueue, Permit};
@@ -18,20 +20,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A write takes this much of the window in addition to the bytes that it stores.
+/// The fixed overhead of a write, in bytes. A write occupies this much of the window, plus the bytes that it stores.
 const WRITE_BYTES: u64 = 4 << 10;
-/// The smallest window, which holds about 30 small writes.
+/// Minimum size of the write window, in bytes. It is enough for about 30 small writes in flight.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
-/// The window holds this many bytes for each microsecond that replication takes. That allows about 60,000 small writes
-/// or 256 MB a second.
+/// Size of the write window, in bytes per microsecond of replication time. For example, if replication takes 1 ms, the
+/// window is 256 KB. This allows a throughput of about 60,000 small writes or 256 MB per second.
 const BYTES_PER_MICROSECOND: u64 = 256;
-/// A write that has waited this long is proposed anyway. The time is well below the usual deadlines of clients.
+/// Maximum time that a write waits for a place in the write window. After that, the write is proposed anyway. This time
+/// is well below the usual deadlines of clients.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// The capacity of the queue. The size of the window varies, so each write asks for its share of this fixed number.
+/// The capacity of the `FairQueue` that implements the write window. The capacity is fixed, but the window's size in
+/// bytes varies. So sizes are scaled: a write that fills a tenth of the window acquires a tenth of `WHOLE`.
 const WHOLE: u64 = 1 << 20;
 
-/// The writes of floods that are in progress, and those that wait.
+/// Limits the total size of the writes in flight from connections that flood the member. Further writes of these
+/// connections wait in a fair queue.
 pub(super) struct WriteWindow(Arc<FairQueue>);
 
 impl WriteWindow {
@@ -39,7 +44,8 @@ impl WriteWindow {
         Self(FairQueue::new(WHOLE))
     }
 
-    /// Waits until a write that stores `bytes` fits into the window. Returns `None` if that takes too long.
+    /// Waits until a write that stores `bytes` fits into the window. Returns `None` if it has to wait longer than
+    /// `WAIT_MAX`. `replication` is the time that recent commands took to replicate, and sets the window's size.
     async fn enter(&self, connection: u32, bytes: u64, replication: Duration) -> Option<Permit> {
         let window = WINDOW_BYTES_MIN.max(BYTES_PER_MICROSECOND * replication.as_micros() as u64);
         let share = (WRITE_BYTES + bytes).min(window).saturating_mul(WHOLE) / window;
@@ -48,15 +54,16 @@ impl WriteWindow {
 }
 
 impl Authorized {
-    /// Returns whether an operation of this call must pass through the window. Commands on leases and administration
-    /// never do.
+    /// Returns whether the operation must wait for a place in the write window. It must if this connection floods the
+    /// member while another connection is lightly loaded. Lease commands and administrative commands never wait.
     pub(super) fn gives_way(&self, operation: &Operation) -> bool {
         floods::is_crowded()
             && priority(operation) == Priority::Ordinary
             && self.request.client().is_some_and(Client::is_flooding)
     }
 
-    /// Waits for a place in the window for a write that stores `bytes`. Returns `None` if that takes too long.
+    /// Waits until a write that stores `bytes` fits into the write window. Returns `None` after `WAIT_MAX`, and the
+    /// caller then proposes the write anyway.
     pub(super) async fn enter_window(&self, bytes: u64) -> Option<Permit> {
         self.gate().metrics.counts.flood_writes.increment();
         self.gate().write_window.enter(self.connection().number(), bytes, self.member().replication_time()).await
@@ -70,7 +77,8 @@ mod tests {
     use tokio::task::unconstrained;
     use tokio::time::Instant;
 
-    /// Returns the permits of as many writes as enter at once. Tokio's budget for a task would end that early.
+    /// Adds writes to the window until one would have to wait, and returns their permits. `unconstrained` turns off
+    /// Tokio's cooperative scheduling, which would make a write wait before the window is full.
     fn fill(window: &WriteWindow, bytes: u64, replication_ms: u64) -> Vec<Permit> {
         let replication = Duration::from_millis(replication_ms);
         let enter = || unconstrained(window.enter(1, bytes, replication)).now_or_never().flatten();
