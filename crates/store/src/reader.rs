@@ -59,9 +59,9 @@ pub struct StoreStats {
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
-    /// What compression leaves of `disk_bytes`, plus the index file.
+    /// Size of the store after compression, plus the size of the saved key index file, in bytes.
     pub file_bytes: u64,
-    /// Number of sealed segments that compression has yet to look at.
+    /// Number of sealed segment files (no longer appended to) that wait for compression or are being compressed.
     pub pending_compressions: u64,
     /// Number of leases.
     pub leases: u64,
@@ -97,7 +97,7 @@ impl StoreReader {
         self.core.revision.load(Acquire)
     }
 
-    /// Returns the newest revision whose time is known, or 0 if there is none.
+    /// Returns the newest revision for which the store has recorded a wall-clock time, or 0 if there is none.
     pub fn marked_revision(&self) -> i64 {
         self.core.state.read().times.newest()
     }
@@ -168,8 +168,8 @@ impl StoreReader {
         }
     }
 
-    /// Runs a validated range request if it is short. Returns a long range unfinished, so that the caller can run it on
-    /// another thread.
+    /// Runs a validated range request on this thread if it needs little CPU time. Otherwise returns [`Ranged::Long`],
+    /// which the caller can run on another thread.
     pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
         scan::begin(&self.core, request, None)
     }
@@ -220,7 +220,7 @@ impl StoreReader {
         self.core.state.read().members.is_removed(id)
     }
 
-    /// Returns the active alarms as clients see them.
+    /// Returns the active alarms as clients see them: Quorate's own quota alarm, `SHORTAGE`, appears as NOSPACE.
     pub fn alarms(&self) -> Vec<AlarmMember> {
         upkeep::shown(self.core.state.read().alarm_members())
     }
@@ -230,8 +230,8 @@ impl StoreReader {
         FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
-    /// Returns the fingerprint of the data that a restore or an import gave the cluster. Returns `EMPTY_SEED` if the
-    /// cluster began without data, and 0 if this store does not know the seed.
+    /// Returns the cluster's seed: a fingerprint of the restored or imported data with which the cluster started.
+    /// Returns `EMPTY_SEED` if the cluster started without data, and 0 if this store does not know the seed.
     pub fn seed(&self) -> u64 {
         self.core.state.read().seed
     }
@@ -288,7 +288,7 @@ impl StoreReader {
         (self.core.v2_hub.accounts_index(), self.core.auth_mark.load(Acquire))
     }
 
-    /// Returns the v2 tree's index.
+    /// Returns the current index of the v2 API, a counter that every change to the v2 keys increments.
     pub fn v2_index(&self) -> u64 {
         self.core.state.read().v2.index()
     }
@@ -318,8 +318,8 @@ impl StoreReader {
         self.core.state.read().compact_revision
     }
 
-    /// Returns the revision of the latest compaction whose unreachable versions have all been removed from the index. A
-    /// compaction request with `physical` set waits for this.
+    /// Returns the revision up to which compaction has finished removing old versions from the key index. A compaction
+    /// request with `physical` set waits until this value reaches the request's revision.
     pub fn pruned_revision(&self) -> i64 {
         self.core.pruned_revision.load(Acquire)
     }
@@ -394,13 +394,13 @@ impl StoreReader {
         self.core.quarantined.load(Acquire)
     }
 
-    /// Returns the alarms that the cluster raised itself, sorted by member id.
+    /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.
     pub fn own_alarms(&self) -> Vec<AlarmMember> {
         self.core.state.read().own_alarm_members()
     }
 
-    /// Returns whether the cluster's own CORRUPT alarm stands for this member. An alarm that a client raised does not
-    /// count.
+    /// Returns whether a CORRUPT alarm that the cluster raised automatically is active for `member_id`. An alarm that a
+    /// client raised does not count.
     pub fn has_corrupt_alarm(&self, member_id: u64) -> bool {
         self.own_alarms().iter().any(|alarm| alarm.member_id == member_id && alarm.alarm() == AlarmType::Corrupt)
     }

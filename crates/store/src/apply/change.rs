@@ -18,7 +18,8 @@ use std::ops::ControlFlow;
 pub(crate) struct Change<'a> {
     pub(crate) state: &'a mut State,
     log: &'a mut RevLog,
-    /// Collects the events for watchers; `None` if there are no watchers.
+    /// Collects the events for watchers. It is `None` if there are no watchers, or if they will read these changes from
+    /// the store's history instead.
     events: Option<&'a mut Vec<EventRecord>>,
     scratch: &'a mut Vec<u8>,
     /// The encoded `Author` message, which says who made the change. It is stored in each record, and may be empty.

@@ -142,7 +142,7 @@ impl Source<'_> {
     }
 }
 
-/// A callback that returns the price of visiting one key with its versions.
+/// A callback that estimates the work of visiting one key, given the key and its versions.
 type Price<'a> = dyn FnMut(&State, &[u8], Versions<'_>) -> KeyPrice + 'a;
 
 /// The result of visiting one key while `Meter::walk` iterates over a range.
@@ -159,8 +159,9 @@ struct Meter<'a> {
     hidden: &'a Hidden<'a>,
     work: u64,
     work_max: u64,
-    /// The keys that the transaction has put so far, each with the bytes that its put stores. They may be missing from
-    /// the index, but later reads in the same transaction visit them.
+    /// The keys that the transaction has put so far, each with the number of bytes that its put stores. Measuring
+    /// executes nothing, so these keys may be missing from the index. They are tracked here because later reads in the
+    /// same transaction will visit them.
     puts: BTreeMap<&'a [u8], u64>,
     has_deleted: bool,
 }

@@ -30,9 +30,9 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
             continue;
         }
 
-        // Dry-run limits have their own budget of key visits, because they must never cause a refusal. With a shared
-        // budget, a dry-run limit could use up all visits. An enforced limit could then not count the room that the
-        // write's deletions free, and might refuse a write that fits.
+        // A dry-run limit only counts violations, and must never cause a refusal. So dry-run limits have their own
+        // budget of key visits. With a shared budget, a dry-run limit could use up all visits. An enforced limit could
+        // then not count the room that the write's deletions free, and might refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
             state.limits.0[position].hits += 1;

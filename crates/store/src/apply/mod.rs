@@ -59,7 +59,8 @@ pub(crate) struct Applier<'a> {
     pub(crate) core: &'a Arc<Core>,
     pub(crate) state: &'a mut State,
     pub(crate) log: &'a mut RevLog,
-    /// Collects the events for watchers; `None` if there are no watchers.
+    /// Collects the events for watchers. It is `None` if there are no watchers, or if they will read this entry's
+    /// changes from the store's history instead.
     pub(crate) events: Option<&'a mut Vec<EventRecord>>,
     pub(crate) scratch: &'a mut Vec<u8>,
     pub(crate) outcome: &'a mut Outcome,
@@ -112,7 +113,7 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
-    /// Returns the error with which an active alarm refuses the operation. As in etcd, alarms are checked before
+    /// Returns the error for the client if an active alarm forbids the operation. As in etcd, alarms are checked before
     /// permissions.
     fn alarm_against(&self, operation: &Operation) -> Option<Error> {
         if self.state.alarms.is_empty() {
@@ -341,8 +342,8 @@ impl<'a> Applier<'a> {
         let requested = Alarm { member_id: request.member_id, kind: request.alarm };
         let none = AlarmType::None as i32;
         let alarms = match AlarmAction::try_from(request.action) {
-            // Ignore an automatic alarm for a member that has been removed in the meantime. For example, a NOSPACE
-            // alarm for that member would block writes on all remaining members.
+            // Ignore an automatic alarm for a member that has left the cluster in the meantime. Such an alarm could do
+            // harm: for example, a NOSPACE alarm would block writes on all remaining members.
             Ok(AlarmAction::Activate)
                 if issuer == Issuer::Cluster && self.state.members.get(request.member_id).is_none() =>
             {
@@ -496,8 +497,8 @@ impl<'a> Applier<'a> {
     }
 }
 
-/// Returns whether a CORRUPT alarm refuses the operation, as in etcd. Lease renewals, alarms, membership changes and
-/// the like stay allowed, because the cluster needs them to recover.
+/// Returns whether the operation is refused while a CORRUPT alarm blocks changes, as in etcd. Lease renewals, alarms,
+/// membership changes and the like stay allowed, because the cluster needs them to recover.
 fn touches_data(operation: &Operation) -> bool {
     match operation {
         Operation::Put(_)

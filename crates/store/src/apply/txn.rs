@@ -87,8 +87,9 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
-                // deletes that key. Request validation refuses most such transactions. But, as in etcd, validation
-                // misses a deletion whose range extends to the end of the key space.
+                // deletes that key. Request validation has already refused most such transactions. This check is still
+                // needed because validation, as in etcd, overlooks a deletion whose range extends to the end of the key
+                // space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }

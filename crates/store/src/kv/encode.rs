@@ -1,4 +1,5 @@
-//! Hand-written protobuf encoding of key-values and events, for the places where it saves a copy.
+//! Hand-written protobuf encoding of key-values and events. It is used where the generated encoder would need an extra
+//! copy of the data.
 //!
 //! Like etcd, the store keeps each write as an encoded `mvccpb.KeyValue`. So replies are assembled from stored bytes
 //! without decoding them, and HashKV returns the same hash as etcd. Fields are written in the order of their numbers,

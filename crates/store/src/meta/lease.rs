@@ -40,8 +40,9 @@ pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
     /// Keys that refer to a nonexistent lease, grouped by lease id. Data imported from etcd may contain such keys.
     ///
-    /// If a lease with that id is granted later, `grant` attaches the keys to it. Otherwise members would diverge: a
-    /// member that restarts after the grant attaches these keys anyway, because their records name the lease.
+    /// If a lease with that id is granted later, `grant` attaches the keys to it. This keeps all members in agreement.
+    /// A member that restarts after the grant attaches the keys in any case, because their records name the lease. So a
+    /// member that keeps running must attach them, too.
     ///
     /// No set in the map is empty. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,

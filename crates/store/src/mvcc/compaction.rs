@@ -20,8 +20,8 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// Bytes that a compaction step charges against its `bytes_max` for pruning one key.
 const KEY_COST_BYTES: usize = 256;
-/// Bytes that a step charges against its `bytes_max` for marking one record as dead, so that a rewrite drops it. A
-/// limit on keys alone would not bound a step, because one key may have millions of records.
+/// Bytes that a step charges against its `bytes_max` for marking one record as dead (no longer needed on disk).
+/// Counting only keys would not bound a step's work, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
 /// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
 /// longer, its oldest compactions skip the hash.
@@ -106,8 +106,9 @@ impl Compaction {
         self.is_thorough = true;
     }
 
-    /// Returns whether every version that was pruned from the index is also marked dead, and no record is being moved.
-    /// Saving the index may begin only then.
+    /// Returns whether compaction is at a point where saving the key index may begin. That requires two things: every
+    /// record that was pruned from the index is also marked dead in the revision log, and no rewrite is moving records
+    /// between segments.
     pub(crate) fn is_between_stages(&self, log: &RevLog) -> bool {
         let has_unmarked = matches!(&self.stage, Some(Stage::Pruning(pruning)) if !pruning.dead.is_empty());
         !has_unmarked && !log.is_rewriting()

@@ -8,7 +8,7 @@ const KEPT_MAX: usize = 10;
 pub struct HashKv {
     /// CRC-32C over the history, as etcd computes it.
     pub hash: u32,
-    /// The compact revision, or -1 if the store was never compacted.
+    /// The compact revision at the time of hashing, or -1 if the store had never been compacted.
     pub compact_revision: i64,
     /// The revision up to which the history was hashed.
     pub hash_revision: i64,

@@ -45,10 +45,11 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// A record at or below `compact_revision` is hashed only if it is its key's current version at this revision.
+    /// The revision that decides which old records are hashed. A record at or below `compact_revision` is hashed only
+    /// if it is its key's current version at `reference`.
     ///
-    /// The value is normally `revision`. To match etcd, it is `compact_revision` if a compaction at `revision` would
-    /// keep no record, which happens only if all keys are deleted.
+    /// `reference` normally equals `revision`. There is one exception, which matches etcd: it equals `compact_revision`
+    /// if a compaction at `revision` would keep no record. That happens only if all keys are deleted.
     reference: i64,
     /// The unfinished search that determines `reference`, or `None` once `reference` is final.
     search: Option<Search>,
@@ -184,8 +185,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // Skip deletions, because etcd hashes none at or below the compact revision. Its compaction has removed the
-            // deletions below that revision, and its hash skips the deletions at that revision.
+            // Skip deletions, because etcd hashes no deletion at or below the compact revision. etcd's compaction has
+            // removed the deletions below that revision, and etcd's hash skips the deletions at exactly that revision.
             let kept = !record.deletion
                 && visible(state.index.get(&record.key), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

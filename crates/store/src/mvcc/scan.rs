@@ -32,7 +32,7 @@ pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
 /// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. `in_turns` also
-/// counts these bytes, with a factor, in its estimate of the sort's CPU time.
+/// adds a multiple of this number to its estimate of the sort's CPU time.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
@@ -56,7 +56,8 @@ pub struct RangeReply {
     pub work: u64,
 }
 
-/// The result of trying a range on a thread that also serves other requests.
+/// The result of starting a range request. Only a cheap request is run at once, because the calling thread also serves
+/// other requests.
 pub enum Ranged {
     /// The range was short and is complete.
     Done(RangeReply),

@@ -10,7 +10,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-/// One scan of the segments that existed when the scan began, and still exist when it reaches them.
+/// One pass that verifies the records of all segments that exist when it begins. It skips a segment that is deleted
+/// before the pass reaches it.
 pub struct Scrub {
     core: Arc<Core>,
     /// The check of the segment that is being read.

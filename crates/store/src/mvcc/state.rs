@@ -101,7 +101,8 @@ pub(crate) struct State {
     pub(crate) auth: Arc<AuthView>,
     /// etcd's v2 keys.
     pub(crate) v2: v2::Tree,
-    /// A running hash of all applied changes. Members compare it to detect that their data differs.
+    /// A running hash of the applied changes to keys, leases, members, users and so on. Members compare their digests
+    /// to detect whether their data differs.
     pub(crate) digest: u64,
     /// A fingerprint of the data with which the cluster started after a restore or an import. Members compare it when
     /// they connect, to refuse a peer that started with other data. See [`crate::reader::StoreReader::seed`] for its
@@ -192,8 +193,8 @@ impl Core {
     }
 
     /// Tells readers that `state.limits` has changed, by giving `limits_mark` a new value. The state's digest serves as
-    /// that value, because every change of the limits changes the digest. The value 0 means that there are no limits,
-    /// so `| 1` keeps a digest from being 0.
+    /// that value, because every change of the limits changes the digest. `| 1` ensures that the value is not 0, which
+    /// is reserved for "no limits".
     pub(crate) fn publish_limits(&self, state: &State) {
         self.limits_mark.store(if state.limits.0.is_empty() { 0 } else { state.digest | 1 }, Ordering::Release);
     }

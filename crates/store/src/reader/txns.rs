@@ -1,9 +1,9 @@
-//! Serves read-only transactions at a single revision, in short turns.
+//! Serves read-only transactions at a single revision, in short slices of work called *turns*.
 //!
-//! A request of a few kilobytes can compare and read every key of the store a thousand times. So the caller drives the
-//! transaction turn by turn, and can do other work between turns, while the lock is free. The result is consistent,
-//! because the index keeps the versions of the transaction's revision. If that revision is compacted meanwhile, the
-//! caller must restart the transaction.
+//! A request of a few kilobytes can compare and read every key of the store a thousand times. So the caller runs the
+//! transaction one turn at a time. Between turns, the store's lock is released and the caller can do other work. The
+//! result is still consistent, because the index keeps the versions of the transaction's revision. If that revision is
+//! compacted meanwhile, the caller must restart the transaction.
 
 use super::{RangeReply, StoreReader};
 use crate::apply::reply::{OperationAnswer, TxnAnswer};
@@ -18,22 +18,23 @@ use std::sync::atomic::Ordering::Relaxed;
 pub struct TxnReading<'a> {
     revision: i64,
     choosing: Choosing<'a>,
-    /// The chosen steps; `None` until all comparisons are evaluated.
+    /// The operations of the branches that the comparisons chose; `None` until all comparisons are evaluated.
     steps: Option<Vec<Step<'a>>>,
     /// Number of steps that have been started.
     passed: usize,
     /// The replies to the ranges so far, in the order of the steps.
     found: Vec<RangeReply>,
     held_bytes: usize,
-    /// The work done since the last call of `take_work`.
+    /// The estimated CPU time spent since the last call of `take_work`, in units of the time to process one byte.
     work: u64,
 }
 
-/// The result of one turn.
+/// The result of [`TxnReading::turn`], which runs a read-only transaction for a short time.
 pub enum Turn {
-    /// The transaction needs another turn.
+    /// The transaction is not finished, so the caller must call [`TxnReading::turn`] again.
     GoesOn,
-    /// The next range is long. The caller runs it, and passes the reply to [`TxnReading::found`].
+    /// The transaction's next range request needs too much CPU time to run here. The caller must run it, and pass the
+    /// reply to [`TxnReading::found`].
     Needs(LongRange),
     /// The transaction is complete.
     Done(TxnAnswer),
@@ -47,18 +48,19 @@ impl StoreReader {
         TxnReading::new(request, self.revision())
     }
 
-    /// Returns whether a transaction's comparisons choose no writes in the applied state. Returns false while any alarm
-    /// is active.
+    /// Returns whether the branches that a transaction would take in the applied state contain no writes. Always
+    /// returns false while an alarm is active, because an alarm may refuse even such a transaction.
     pub fn txn_only_reads(&self, request: &TxnRequest) -> bool {
         choose_ranges(&self.core.state.read(), request).is_some()
     }
 
-    /// Starts a transaction as a read if its comparisons choose no writes. Returns `None` if the transaction must go
-    /// through the log.
+    /// Evaluates a transaction's comparisons, and starts it as a read-only transaction if the chosen branches contain
+    /// no writes. Returns `None` if the transaction must go through the Raft log instead.
     pub fn begin_txn_unless_it_writes<'a>(&self, request: &'a TxnRequest) -> Option<TxnReading<'a>> {
         let state = self.core.state.read();
         let steps = choose_ranges(&state, request)?;
-        // If a check fails, fall back to the log, so that the client gets the error from the apply loop.
+        // If a step would fail, return `None`. The transaction then goes through the Raft log, and the client gets the
+        // error from the apply loop.
         check(&state, &steps).ok()?;
         Some(TxnReading { steps: Some(steps), ..TxnReading::new(request, state.revision) })
     }
@@ -95,19 +97,20 @@ impl<'a> TxnReading<'a> {
         self.held_bytes
     }
 
-    /// Returns the work done since the last call, and resets it.
+    /// Returns the estimated CPU time spent since the previous call, in units of the time to process one byte.
     pub fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
     }
 
-    /// Adds the reply to the transaction's next range.
+    /// Records `reply` as the result of the transaction's next range request.
     pub fn found(&mut self, reply: RangeReply) {
         self.held_bytes += size_of::<RangeReply>() + reply.items.held_bytes();
         self.found.push(reply);
     }
 
-    /// Runs one turn. The turn ends after about a quarter of a millisecond of comparisons or ranges, but it never
-    /// interrupts a short range.
+    /// Continues the transaction for one turn: about 0.25 ms of comparisons or range requests. A turn can take longer,
+    /// because it does not pause inside a range request. If one range request needs more than about 2 ms, this method
+    /// returns it to the caller as [`Turn::Needs`].
     pub fn turn(&mut self, reader: &StoreReader) -> Result<Turn, Error> {
         // Evaluate the comparisons, which may take several turns.
         if self.steps.is_none() {

@@ -1,8 +1,8 @@
 //! The write side of the store. A single owner applies the log entries in order and manages the files.
 //!
-//! A checkpoint holds an applied index together with exactly the records, leases, alarms and members that the entries
-//! up to this index produced. So the index and its effects always agree, even after a crash. The next start discards
-//! everything that was written after the checkpoint, and the later entries are applied again from the Raft log.
+//! A checkpoint saves an applied index together with the records, leases, alarms and members as they were at exactly
+//! that index. At startup, the store discards everything that was written after the latest checkpoint, and the later
+//! entries are applied again from the Raft log. So the applied index always matches the data, even after a crash.
 
 pub mod checkpoint;
 mod index_saving;
@@ -51,13 +51,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
-/// The most commands that are applied without releasing the lock. This keeps a reader's wait to about 100 microseconds.
+/// Maximum number of commands that are applied before the state's write lock is released. The limit keeps a reader's
+/// wait for the lock to about 100 microseconds.
 const COMMANDS_PER_TURN: usize = 64;
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
 
-/// The seed that a cluster without initial data gets with its first log entry. No fingerprint of restored or imported
-/// data has this value.
+/// The seed of a cluster that starts without data. A *seed* identifies a cluster's initial data. After a restore or an
+/// import, the seed is a fingerprint of that data, and never equals `EMPTY_SEED`. A store that starts without data
+/// takes this value when it applies the first log entry.
 pub const EMPTY_SEED: u64 = 1;
 
 /// Settings that may differ between members.
@@ -76,7 +78,7 @@ pub struct Bootstrap {
     pub conf_state: ConfState,
 }
 
-/// A summary of the applied state, from which consensus resumes.
+/// A summary of the applied state. At startup, Raft continues from this position.
 #[derive(Clone, Debug, Default)]
 pub struct Position {
     /// Index of the last applied entry; 0 for a new store.
@@ -90,7 +92,8 @@ pub struct Position {
     pub leases: Vec<LeaseRecord>,
     /// The table of members.
     pub members: Membership,
-    /// The applied index if the store was received from another member and no entry was applied since; otherwise 0.
+    /// The applied index, if the store has installed another member's snapshot and has applied no entry since.
+    /// Otherwise 0.
     pub received_index: u64,
     /// The cluster's feature level, which every member supports.
     pub feature_level: FeatureLevel,
@@ -98,7 +101,7 @@ pub struct Position {
     pub v2_time_ns: Option<i64>,
 }
 
-/// The way to open a store that has broken segments.
+/// What to do if a segment file turns out to be damaged while the store is being opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnBroken {
     Refuse,
@@ -115,7 +118,7 @@ pub struct Store {
     hub: WatchHub,
     pub(crate) conf_state: ConfState,
     scratch: Vec<u8>,
-    /// The applied index at which the store was received from another member; 0 if it was not received.
+    /// The applied index of the last snapshot that the store installed from another member; 0 if there was none.
     pub(crate) received_index: u64,
     pub(crate) bytes_since_checkpoint: u64,
     pub(crate) is_checkpoint_under_way: bool,
@@ -242,14 +245,14 @@ impl Store {
             store.quarantine(&error.to_string());
         }
         if is_new {
-            // The cluster's first members must be known at the next start even before anything is applied.
+            // Save the initial members now, so that a restart finds them even if no entry has been applied yet.
             store.checkpoint()?;
         }
         Ok(store)
     }
 
-    /// Rewrites the files that were broken or missing when the store was opened, and whose contents were read from a
-    /// redundant copy. Returns the errors that were found in them.
+    /// Repairs the files that were damaged or missing when the store was opened. The store read their contents from a
+    /// redundant copy at that time, and now writes the files again. Returns the errors that were found in those files.
     pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
         let damaged = self.home.take_damaged();
         if !damaged.is_empty() && !self.reader().is_quarantined() {
@@ -264,7 +267,7 @@ impl Store {
         StoreReader::new(self.core.clone(), self.hub.clone())
     }
 
-    /// Returns `applied_index` if the store was received from another member at exactly this index, and otherwise 0.
+    /// Returns `applied_index` if the store installed another member's snapshot at exactly this index, and otherwise 0.
     pub(crate) fn received_index_at(&self, applied_index: u64) -> u64 {
         if self.received_index == applied_index { applied_index } else { 0 }
     }
@@ -284,11 +287,12 @@ impl Store {
         }
     }
 
-    /// Applies a log entry that holds a batch of commands. `wanted` returns whether the caller of a command id waits at
-    /// this member.
+    /// Applies a log entry that holds a batch of commands. Given a command's id, `wanted` returns whether a caller
+    /// waits for that command's reply at this member.
     ///
-    /// After [`DiskError::Corrupt`], check [`Self::is_unfinished`]. If it is true, the failed command has changed
-    /// nothing. Repeat the call once the record is repaired, and it resumes at that command.
+    /// If this method fails with [`DiskError::Corrupt`], check [`Self::is_unfinished`]. If that returns true, the
+    /// failed command has changed nothing. Call this method again once the damaged record is repaired. It then resumes
+    /// at the failed command.
     pub fn apply_commands(
         &mut self,
         index: u64,
@@ -303,8 +307,9 @@ impl Store {
         self.load_history_for(&batch)?;
 
         let resumed = self.unfinished.take();
-        // The events from the first part of a resumed entry were dropped, so watchers read the whole entry from
-        // history.
+        // `resumed` is set if an earlier call failed partway through this entry. The watch events that the earlier call
+        // collected are lost. So collect no events now, which makes the watchers read all of the entry's changes from
+        // the store's history.
         let watched = resumed.is_none() && self.hub.is_watched();
         let begun = Unfinished { index, done: 0, outcome: Outcome::default(), compacted: Vec::new() };
         let Unfinished { index: begun_index, mut done, mut outcome, mut compacted } = resumed.unwrap_or(begun);
@@ -382,8 +387,8 @@ impl Store {
     /// Applies a membership change.
     ///
     /// `verdict` is the Raft configuration after the change, or the reason why the change was refused. `change` is the
-    /// encoded `Command` that requested it, and is empty if Raft made the change by itself. `is_local` returns whether
-    /// the caller of a command id waits at this member.
+    /// encoded `Command` that requested it, and is empty if Raft made the change by itself. Given a command's id,
+    /// `is_local` returns whether a caller waits for that command's reply at this member.
     pub fn apply_members(
         &mut self,
         index: u64,
@@ -402,18 +407,19 @@ impl Store {
                 let before = state.members.removed();
                 state.members.apply(change.as_ref(), conf_state);
 
-                // etcd keeps its members in the v2 tree, so each change of a member advances the v2 index.
+                // etcd stores its member list among its v2 keys, so every change to a member increments the index that
+                // v2 clients see. Increment that index here, too, to match etcd.
                 let changed = change.as_ref().and_then(|change| change.member.as_ref()).map(|member| member.id);
                 if let Some(id) = changed.filter(|id| !state.members.is_removed(*id)) {
                     state.v2.note_member(id);
                 }
                 for id in state.members.removed().into_iter().filter(|id| !before.contains(id)) {
-                    // A removal counts twice: etcd deletes the member's record and writes another that marks it as
-                    // removed.
+                    // A removal increments the v2 index twice, because etcd makes two v2 writes for it: it deletes the
+                    // member's record, and adds a record that marks the member as removed.
                     (0..2).for_each(|_| state.v2.note_member(id));
                 }
 
-                // Clear the alarms that the cluster raised for members that have left.
+                // Clear the alarms that were raised automatically for members that have since left the cluster.
                 let gone = |state: &State, id: u64| id != 0 && state.members.get(id).is_none();
                 let stale: Vec<_> =
                     state.own_alarms.iter().copied().filter(|alarm| gone(&state, alarm.member_id)).collect();
@@ -444,13 +450,14 @@ impl Store {
         outcome
     }
 
-    /// Finishes an entry. Watchers get its events before the applied index is published, and so before any caller gets
-    /// its reply.
+    /// Records that a log entry is completely applied. The entry's events are queued for watchers before
+    /// `core.applied_index` advances, and before any caller gets its reply.
     fn applied(&mut self, index: u64, term: u64, events: Option<&mut Vec<EventRecord>>) {
         let revision = {
             let mut state = self.core.state.write();
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
-            // Only a cluster without initial data applies entry 1. Restored and imported stores begin at a later entry.
+            // If this store applies entry 1, the cluster started without data, because the log of a restored or
+            // imported cluster begins at a later index. Record that in `seed`, which identifies the initial data.
             if index == 1 && state.seed == 0 {
                 state.seed = EMPTY_SEED;
             }
@@ -462,7 +469,8 @@ impl Store {
         self.count_sizes();
     }
 
-    /// Updates the sizes and the shortage flag that readers load without the lock.
+    /// Updates the counters that readers load without the state's lock: the store's sizes, the number of pending
+    /// compressions, and whether any member has reached its quota.
     fn count_sizes(&mut self) {
         let counters = &self.core.counters;
         // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
@@ -489,8 +497,9 @@ impl Store {
         self.bytes_since_checkpoint
     }
 
-    /// Returns a snapshot of the current state, which can be sent while more entries are applied. This needs no disk
-    /// access or fsync, because every applied entry is already durable in the logs of a quorum.
+    /// Returns a snapshot of the current state, which can be sent while more entries are applied. Taking the snapshot
+    /// does not access the disk. In particular, the store's files need no fsync first, because every applied entry is
+    /// already durable in the Raft logs of a quorum.
     pub fn snapshot(&self) -> BuiltSnapshot {
         BuiltSnapshot { checkpoint: self.checkpoint_of(self.log.references()), segments: self.log.view() }
     }
@@ -530,7 +539,8 @@ impl Store {
         self.log = log;
         (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
         self.core.backfill.cancel(|| {
-            // The pending repairs refer to the old store's files, so they are dropped together with the old state.
+            // `damage` lists the records that wait for repair in the old store's files. Clear it together with the old
+            // state.
             let mut damage = self.core.damage.lock();
             let mut shared = self.core.state.write();
             self.core.set_auth(&state.auth);
@@ -569,8 +579,9 @@ impl Store {
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let compresses = self.may_compress();
 
-        // The order matters. Compaction needs the older versions that the backfill loads. It also waits while the index
-        // is saved, because it would change what the file covers.
+        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction waits until the backfill
+        // has loaded the older versions. It also pauses while the key index is being saved, because it would remove or
+        // move records that the saved index refers to.
         let more = self.delete_file()?
             || self.core.continue_backfill(bytes_max)?
             || self.continue_saving(bytes_max)
@@ -580,20 +591,23 @@ impl Store {
         Ok(more)
     }
 
-    /// Returns why [`Self::maintain`] last left files with dead records alone, if the disk was too full to rewrite them.
+    /// Returns `Some` if [`Self::maintain`] has postponed the rewriting of segment files because the disk is too full.
+    /// The value says whether the lack of space is temporary.
     pub fn shortage(&self) -> Option<Shortage> {
         self.compaction.shortage
     }
 
-    /// Returns the task to compress the next sealed segment, if one is ready and no other task is running. Any thread may
-    /// run the task, and its result goes to [`Self::end_compression`].
+    /// Returns a task that compresses the next sealed segment (one that is no longer appended to). Returns `None` if no
+    /// segment is ready, or if another such task is running. The caller may run the task on any thread, and must pass
+    /// its result to [`Self::end_compression`].
     pub fn begin_compression(&mut self) -> Option<Compression> {
         let task = if self.may_compress() { self.log.begin_compression() } else { None };
         self.count_sizes();
         task
     }
 
-    /// Puts a compressed file into use. An error is only to be logged: the store goes on with the plain file.
+    /// Replaces a segment's file with its compressed copy. After an error, the store keeps using the uncompressed file,
+    /// so the caller only needs to log the error.
     pub fn end_compression(&mut self, compressed: Compressed) -> Result<(), DiskError> {
         let outcome = self.log.end_compression(compressed);
         self.count_sizes();
@@ -604,7 +618,8 @@ impl Store {
         FeatureLevel(self.core.feature_level.load(Relaxed)) >= FeatureLevel::V0_3
     }
 
-    /// Returns whether background work waits for a checkpoint: obsolete files, a new index file, or segments to compress.
+    /// Returns whether any background work must wait for the next checkpoint. Such work is deleting obsolete files,
+    /// putting a newly saved key index file into use, or compressing new segments.
     pub fn awaits_checkpoint(&self) -> bool {
         self.log.retired_bytes() > 0
             || self.saving.written.is_some()
@@ -622,7 +637,7 @@ impl Store {
     }
 
     /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
-    /// after records were repaired, or after broken records turned out to be unneeded.
+    /// once the damaged records are repaired, or have turned out to be no longer needed.
     ///
     /// The old files are deleted after the next checkpoint. After a crash before that checkpoint, the store opens with
     /// the old, damaged files.
@@ -643,7 +658,8 @@ impl Store {
             return Ok(());
         }
 
-        // The index comes last, because the process may end before a large one is written.
+        // Write the checkpoint before the key index file. Saving a large index is slow, and the process may be killed
+        // in the meantime. The index file only speeds up the next start, so losing it is harmless.
         self.checkpoint()?;
         self.save_index();
         Ok(())

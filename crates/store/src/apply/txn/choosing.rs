@@ -38,7 +38,7 @@ pub(crate) enum Step<'a> {
 pub(crate) struct Choosing<'a> {
     /// The transaction whose comparisons are being evaluated.
     comparing: Option<&'a TxnRequest>,
-    /// Number of that transaction's comparisons that have held so far.
+    /// Number of comparisons in `comparing` that have been evaluated so far. All of them were true.
     held: usize,
     /// Progress of the current comparison, if the previous call of `turn` ran out of work budget in the middle of it.
     paused: Option<Paused>,
@@ -144,8 +144,8 @@ impl<'a> Choosing<'a> {
     }
 }
 
-/// Returns whether this version of a key fails the comparison, and so ends it: a comparison over a range stops at the
-/// first key that fails. The comparison's target must not be `Value`, because this function reads no value.
+/// Returns whether this version of a key makes the comparison false. A comparison over a range stops at the first such
+/// key. The comparison's target must not be `Value`, because this function reads no value.
 pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
 }
