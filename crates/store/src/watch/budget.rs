@@ -4,9 +4,10 @@
 //! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
 //! later.
 
-/// Limit on the events that the hub offers to watchers each time it holds its lock. An event counts once for each
-/// watcher. At the limit, the hub refuses to start another revision for any watcher, and the refused watchers read from
-/// history later. This bounds how long the lock is held: queueing this many events takes about 0.1 s.
+/// Limit on the events that the hub offers to watchers before it releases its lock. An event that is offered to ten
+/// watchers counts ten times. Once the limit is reached, each watcher gets only the rest of its current revision, and
+/// reads further revisions from history later. This bounds how long the lock is held: queueing this many events takes
+/// about 0.1 s.
 const PROMISED_MAX: usize = 2 << 20;
 /// Bounds the memory held for clients that have stopped reading. The hub drops a stream's queue if the client reads
 /// nothing while more than this many bytes are added to the queues of all streams together.

@@ -31,13 +31,14 @@ use std::sync::atomic::Ordering::Acquire;
 
 /// Limit on the bytes of history that are read at a time for one watcher of a single key.
 const KEY_BYTES: usize = 128 << 10;
-/// Limit on the bytes of history that one call of `read_keys` reads for all its watchers together.
+/// Limit on the bytes of history that one call of `read_keys` reads, summed over all the watchers that it serves.
 const KEYS_BYTES: usize = 1 << 20;
-/// Limit on the events from history that the hub hands to watchers of ranges each time it holds its lock. The hub
+/// Limit on the events from history that the hub delivers to range watchers before it releases its lock. The hub
 /// exceeds the limit only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher is *dense* if it matched at least 1 in `DENSE_RATIO` of the records last read for it. A dense watcher does
-/// not wait for the shared scan, even when it is far behind. It gets its own reads, because they waste little.
+/// A watcher is *dense* if it matched at least 1 in `DENSE_RATIO` of the records last read for it. Watchers that are
+/// far behind usually wait for one common scan of the log (`SharedScan`). A dense watcher gets its own reads instead.
+/// They waste little, because the watcher needs many of the records.
 const DENSE_RATIO: usize = 16;
 
 /// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
@@ -65,7 +66,7 @@ struct Sharer<'a> {
 /// The state of the shared scan, which reads the log once for all watchers that are far behind.
 #[derive(Default)]
 pub(super) struct SharedScan {
-    /// The next revision to be read.
+    /// The next revision that the scan reads.
     at: i64,
     /// Set if a read failed. All watchers must then leave the shared scan, and this value decides what happens to them.
     fate: Option<Fate>,
@@ -81,7 +82,7 @@ enum Step {
     Rest,
 }
 
-/// The treatment of watchers whose history cannot be read.
+/// What the hub does with watchers whose history cannot be read.
 #[derive(Clone, Copy)]
 enum Fate {
     /// The history was compacted at this revision. Watchers that need an older revision are cancelled, and the other
@@ -153,7 +154,8 @@ impl WatchHub {
         true
     }
 
-    /// Reads the next piece of history for each of the `waiting` watchers, which all watch single keys.
+    /// Reads a bounded amount of history for each of the `waiting` watchers, and queues the events. Each of these
+    /// watchers watches a single key.
     fn read_keys(&self, waiting: &[Near], published: i64, woken: &mut Vec<Wake>) {
         let mut bytes = 0;
         let mut read: Option<((&Bytes, i64), Piece)> = None;
@@ -163,7 +165,8 @@ impl WatchHub {
             }
 
             let wanted = (&near.range.start, near.from);
-            // Consecutive watchers often want the same key from the same revision, so the last piece is reused.
+            // Consecutive watchers often want the same key from the same revision. In that case, reuse the result of
+            // the previous read.
             let piece = match read.take() {
                 Some((same, piece)) if same == wanted => Ok(piece),
                 _ => history::of_key(&self.core, &near.range.start, near.from, published, KEY_BYTES),
@@ -236,11 +239,12 @@ impl WatchHub {
             }
         }
 
-        // Move the watchers to their next stage: each becomes synced, or waits for the next piece. The loop above has
-        // removed from `together` every watcher that could not take one of its events.
+        // Each watcher that is still in `together` becomes synced, or waits for its next read. The loop above has
+        // removed the watchers that refused an event, and they already have another stage or are gone.
         self.with_quietly(woken, |registry| {
-            // A watcher that starts after this piece keeps its place in the near queue. The exception is a piece that
-            // reaches the newest revision (`is_end`): no history is left to read, so every watcher becomes synced.
+            // Skip a watcher that needs only revisions after this read, so that it keeps its place in the queue for
+            // reads (`Stage::Near`). But if the read reached the newest revision (`is_end`), no history is left, and
+            // every watcher becomes synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * DENSE_RATIO >= part.events().len());
@@ -260,7 +264,8 @@ impl WatchHub {
         });
     }
 
-    /// Advances the shared scan by one piece of the log. Returns whether there may be more to do.
+    /// Does one step of the scan that all far-behind watchers share: reads a bounded part of the log and queues its
+    /// events. Returns whether there may be more to do.
     fn work_far(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
         let is_corrupt = || self.core.corrupt.load(Acquire);
         let (from, to) = match self.with_quietly(woken, |registry| registry.board(is_corrupt())) {
@@ -302,8 +307,9 @@ fn lock_batches(events: &[Arc<EventRecord>]) -> impl Iterator<Item = &[Arc<Event
 }
 
 impl Registry {
-    /// Returns a batch of the watchers that have waited longest at `Stage::Near`. Single keys and ranges are read in
-    /// different ways, so the batch holds only watchers of the same kind as the first one.
+    /// Returns a batch of the watchers that have waited longest at `Stage::Near`. The batch holds either only watchers
+    /// of single keys or only watchers of ranges, because the two kinds are read in different ways. The first waiting
+    /// watcher decides the kind.
     fn next_near(&self) -> Vec<Near> {
         let mut next: Vec<Near> = Vec::new();
         for &(turn, address) in self.lists.near.iter().take(BATCH) {
@@ -323,8 +329,9 @@ impl Registry {
         self.stage_of(near.address) == Some(near.stage())
     }
 
-    /// Queues an event for a watcher, provided that the watcher is at `stage`. If the queue is full or the hub has
-    /// reached its limit of work, the watcher is parked: it waits until its stream takes from the queue.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. If the stream's queue is full, or the
+    /// hub has reached its limit on work under the lock (`Budget::promise`), the event is not queued. The watcher is
+    /// then suspended (`park`) until its stream takes items from the queue.
     fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
@@ -403,9 +410,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most `BATCH` watchers join the scan per call; the others join in later calls. A watcher cannot join once
-        // the scan has passed the revision that it needs. So if any watchers are left waiting, end this read before the
-        // lowest revision that they need.
+        // At most `BATCH` watchers join the scan per call, and the others join in later calls. The scan must not pass a
+        // revision that those others need, or they could not join it. So this read ends before the lowest such
+        // revision.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

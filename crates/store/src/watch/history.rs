@@ -38,8 +38,8 @@ pub(super) enum Missing {
     Replaced,
 }
 
-/// Reads the changes of a key from revision `from` to `to`, inclusive. The piece ends early, at the end of a revision,
-/// once it has `bytes_max` bytes.
+/// Reads the changes of a key from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
+/// `RECORDS_MAX` records, it completes the current revision and stops.
 pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, from, || {
         let (view, (versions, next)) = {
@@ -62,8 +62,9 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
     })
 }
 
-/// Returns the versions of a key that fit into one piece, and the revision at which the next read must start. The piece
-/// ends at revision `to`. It ends earlier, at the end of a revision, once it reaches `RECORDS_MAX` or `bytes_max`.
+/// Selects the versions of a key for one read. Returns them, and the revision at which the next read must start. The
+/// selection goes up to revision `to`. If it reaches `RECORDS_MAX` records or `bytes_max` bytes before that, it
+/// completes the current revision and stops.
 fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_max: usize) -> (Vec<Version>, i64) {
     let (mut taken, mut bytes) = (Vec::new(), 0);
     for version in versions.take_while(|version| version.main <= to) {
@@ -78,8 +79,8 @@ fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
     (taken, to + 1)
 }
 
-/// Reads the changes of all keys from revision `from` to `to`, inclusive. The piece ends early, at the end of a
-/// revision, once it has `bytes_max` bytes.
+/// Reads the changes of all keys from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
+/// `RECORDS_MAX` records, it completes the current revision and stops.
 pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, from, || {
         check(core, from)?;

@@ -17,7 +17,7 @@ const LARGE_BYTES: usize = 8 << 20;
 pub struct LargeEvents {
     /// The watcher.
     pub watch_id: i64,
-    /// The revision up to which the watcher has all events once these are sent.
+    /// After these events are sent, the watcher has all its events up to this revision.
     pub revision: i64,
     with_previous: bool,
     events: VecDeque<Arc<EventRecord>>,

@@ -8,8 +8,8 @@ use super::range_tree::RangeTree;
 use crate::kv::range::KeyRange;
 use std::collections::BTreeSet;
 
-/// The state of a watcher. The revision in a variant is the next revision that the watcher needs. A `turn` is a ticket
-/// number: watchers with lower turns are served first.
+/// The state of a watcher. Where a variant holds a revision, it is the next revision that the watcher needs. `turn` is
+/// the watcher's place in a waiting line: the watcher with the lowest `turn` is served first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
@@ -22,7 +22,8 @@ pub(super) enum Stage {
     /// `Far`, if it watches a single key, is only slightly behind, matched many of the records last read for it, or has
     /// just left `Parked`.
     Near { from: i64, turn: u64 },
-    /// The watcher is far behind, and waits for the shared scan of the log to start or to reach its revision.
+    /// The watcher is far behind. Such watchers share one scan of the log. This watcher waits for a scan to start, or
+    /// for the running scan to reach the revision that it needs.
     Far(i64),
     /// The watcher gets its events from the running scan of the log, which all far-behind watchers share.
     Scanning,
@@ -47,7 +48,7 @@ pub(super) struct Lists {
     pub(super) synced: Interests,
     /// Watchers at `Stage::Near`, in order of arrival.
     pub(super) near: BTreeSet<(u64, Address)>,
-    /// Watchers that wait for the shared scan, ordered by the next revision that they need.
+    /// Watchers at `Stage::Far`, ordered by the next revision that they need. They wait to join a scan of the log.
     pub(super) far: BTreeSet<(i64, Address)>,
     pub(super) stuck: BTreeSet<Address>,
     /// Watchers that get their events from the shared scan of the log.

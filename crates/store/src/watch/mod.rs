@@ -111,8 +111,8 @@ pub enum Delivery {
     Events {
         /// The watcher.
         watch_id: i64,
-        /// The revision for the response header, up to which the watcher has all events. It is at least the revision of
-        /// the last event.
+        /// The revision for the response header. After this response, the watcher has all its events up to this
+        /// revision. It is at least the revision of the last event in `events`.
         revision: i64,
         /// Encoded `mvccpb.Event`s.
         events: Vec<Bytes>,

@@ -13,13 +13,17 @@ use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Limit on the bytes of events from history in one stream's queue. The limit is low, because the hub can read more
-/// when the client is ready. The separate limit for newly published events (`StreamLimits::queue_bytes_max`) can be
-/// higher, because all streams share one copy of such an event.
+/// Limit on the bytes of events from history in one stream's queue. The limit can be low, because the hub reads more
+/// history as soon as the client is ready.
+///
+/// Newly published events have a separate limit (`StreamLimits::queue_bytes_max`). That limit can be higher, because
+/// all streams share one copy of each such event.
 pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
-/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A revision is
-/// never split, so it can overfill the queue; this constant bounds the excess. The first watcher to get the revision is
-/// exempt, so that a revision above this size can still be delivered.
+/// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
+/// all of a revision or none of it, so a revision can overfill the queue. This constant bounds the excess.
+///
+/// The limit does not apply to the first watcher that gets the revision. Otherwise a larger revision could never be
+/// delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
@@ -46,8 +50,8 @@ pub(super) enum End {
 
 pub(super) struct Queued {
     pub(super) watch_id: i64,
-    /// The value of `Watcher::generation` when the item was queued. If the watcher has another value when the item is
-    /// taken, the item counts as discarded and is skipped.
+    /// The value of `Watcher::generation` when the item was queued. The hub discards a watcher's items by changing
+    /// `Watcher::generation`, so `Stream::take` skips an item if the two values differ.
     generation: u64,
     pub(super) item: Item,
 }
@@ -89,11 +93,11 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The value of [`Budget::now`] when the client was last seen to keep up. That value counts the bytes ever queued
-    /// for all streams. If it grows far beyond `moved_at`, the hub drops this stream's queue.
+    /// The value of [`Budget::now`] when the client was last seen to keep up. [`Budget::now`] counts the bytes ever
+    /// queued for all streams. If that count grows far beyond `moved_at`, the hub drops this stream's queue.
     ///
-    /// The client keeps up when the stream takes from the queue. It also keeps up when a new event finds the queue
-    /// empty, or finds its own revision at the front.
+    /// The field is updated whenever the stream takes items from the queue. It is also updated when an event is added
+    /// to a queue that is empty, or that begins with an event of the same revision.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -232,9 +236,9 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits how long the hub's lock is held. Charge it once per watcher and revision: one event if the
-        // watcher watches a single key, or all events of the revision if it watches a range. Do this before applying
-        // the watcher's filters, because an event that is filtered out takes time as well.
+        // `budget` limits how long the hub's lock is held. Count each revision against it once per watcher. For a
+        // watcher of a single key, count one event. For a watcher of a range, count all events of the revision. Count
+        // before applying the watcher's filters, because an event that is filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -292,10 +296,11 @@ impl Stream {
         }
     }
 
-    /// Takes items from the queue until their size reaches `bytes_max`. It exceeds the limit to complete a revision.
+    /// Takes items from the queue until their size reaches `bytes_max`. It exceeds the limit only to complete a
+    /// revision.
     ///
-    /// The limit bounds memory. All streams share one copy of a queued event, but each stream copies the events that it
-    /// takes into its own response.
+    /// The limit bounds the memory of responses. While an event is queued, all streams share one copy of it. Once it is
+    /// taken, each stream copies it into its own response.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<Queued> {
         self.woken = false;
         let (mut taken, mut bytes, mut revision) = (Vec::new(), 0, None);

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Acquire;
 /// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
 /// complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
-/// Maximum number of pieces in the cache.
+/// Maximum number of read results ([`Piece`]) in the cache.
 const PIECES_MAX: usize = 4;
 
 /// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
@@ -24,7 +24,7 @@ const PIECES_MAX: usize = 4;
 pub(super) struct Part {
     piece: Arc<Piece>,
     events: Range<usize>,
-    /// The revision at which the next read must start. The events are complete for the requested revisions below it.
+    /// The revision at which the next read must start. `events` covers all requested changes up to `next - 1`.
     pub(super) next: i64,
 }
 
@@ -58,7 +58,8 @@ impl Recent {
         self.pieces = VecDeque::new();
     }
 
-    /// Returns the changes from revision `from` to `to`, inclusive, or as many of them as one piece holds.
+    /// Returns the changes from revision `from` to `to`, inclusive. The result may end earlier, because one read of the
+    /// log is limited in size. `Part::next` tells where to continue.
     pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<Part, Missing> {
         let installs = core.installs.load(Acquire);
         if std::mem::replace(&mut self.installs, installs) != installs {

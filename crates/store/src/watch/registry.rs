@@ -26,7 +26,8 @@ pub(super) const BATCH: usize = 1_024;
 /// A watcher that is behind by fewer revisions than this waits in a FIFO queue for a read of its history
 /// (`Stage::Near`). A watcher that is further behind usually waits to join a shared scan of the log (`Stage::Far`).
 const NEAR_REVISIONS: i64 = 4_096;
-/// Maximum number of parked watchers that resume each time their stream takes items from its queue.
+/// Maximum number of suspended watchers (`Stage::Parked`) that resume each time their stream takes items from its
+/// queue.
 const UNPARKED: usize = 256;
 
 /// Limit on wasted work in one call of `publish`. A watcher that has fallen behind, or whose stream is closed, stays in
@@ -86,8 +87,8 @@ pub(super) struct Registry {
     next_generation: u64,
     next_turn: u64,
     pub(super) pass: SharedScan,
-    /// The callback that wakes the history reader, the thread that reads past events for watchers that are behind.
-    /// `None` if there is no such thread, in which case each stream reads its own history.
+    /// The callback that wakes the background thread that reads history for watchers that are behind. It is `None` if
+    /// there is no such thread. Each stream then reads its own history.
     pub(super) history_reader: Option<Wake>,
     /// Whether `history_reader` was called since `WatchHub::work` last began. Further wake-ups are then skipped.
     pub(super) is_history_reader_woken: bool,
@@ -208,8 +209,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // At its new stage, the watcher may be offered the same revision again. Reset `visiting`, so that
-        // `Stream::give` treats that revision as new and counts the work for it in `self.budget`.
+        // At its new stage, the watcher may be offered the same revision again, and that work must count against
+        // `self.budget` again. `Stream::give` counts it only if the revision differs from `visiting`.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -266,9 +267,9 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // Wake the stream, because a parked watcher resumes only when its stream calls `Registry::take`. There may be
-        // no queued event that wakes the stream: a watcher can be parked even with an empty queue, if the hub has
-        // reached its limit on work under the lock (`Budget::promise`).
+        // A parked watcher resumes only when its stream calls `Registry::take`, so wake the stream. Queued events would
+        // wake it too, but the queue may be empty: the hub also parks watchers when it reaches its limit on work under
+        // the lock (`Budget::promise`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -330,9 +331,9 @@ impl Registry {
                     }
                 });
 
-                // Wake the history reader's thread from time to time. It drops the queues of clients that have stopped
-                // reading (`sweep_stale`). If the hub has no such thread, the call wakes the given stream instead. No
-                // stream should be woken here, so pass the unused id 0.
+                // From time to time, wake the background thread so that it drops the queues of clients that have
+                // stopped reading (`sweep_stale`). Without such a thread, `wake_history_reader` wakes the stream with
+                // the given id. That is not wanted here, so pass 0, which is never the id of a stream.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -343,8 +344,8 @@ impl Registry {
         self.published = self.published.max(revision);
     }
 
-    /// Queues one event for the synced watchers of its key. Returns the number of wasted visits: watchers that are
-    /// still in `Lists::synced`, although they have fallen behind or their stream is closed.
+    /// Queues one event for the synced watchers of its key. Returns how many watchers it visited needlessly. Those
+    /// watchers have fallen behind or belong to a closed stream, but are still in `Lists::synced`.
     fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
         let fallen_before = fallen.len();
@@ -373,8 +374,9 @@ impl Registry {
         wasted
     }
 
-    /// Removes from `Lists::synced` the watchers that `publish` would visit in vain: those that have just fallen
-    /// behind, and those of closed streams. The watchers that fell behind are parked.
+    /// Removes from `Lists::synced` the watchers that cannot accept new events, so that `publish` stops visiting them.
+    /// Watchers of closed streams are simply removed. Watchers that have just fallen behind are also suspended
+    /// (`park`).
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {

@@ -32,7 +32,7 @@ impl Drop for WatchStream {
 struct Taken {
     with_previous: bool,
     events: Vec<Arc<EventRecord>>,
-    /// The revision up to which the watcher has all events once `events` are sent.
+    /// After `events` are sent, the watcher has all its events up to this revision.
     revision: i64,
     /// The revision of a periodic progress notification (`progress_notify`), if one is due.
     progress: Option<i64>,
@@ -157,9 +157,10 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // The events cannot be read, so `stop_at` makes the watcher wait for a repair, or ends it. If
-                        // `taken.end` is set, the watcher has already ended, and `stop_at` returns `None`. The client
-                        // has not been told yet, so send `Broken` here.
+                        // The events cannot be read. `stop_at` either makes the watcher wait for a repair, or ends it
+                        // and returns `Broken`. If `taken.end` is set, `Registry::take` has already removed the
+                        // watcher, so `stop_at` returns `None`. The client must still learn that the watcher has ended,
+                        // so send `Broken` in that case too.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -175,8 +176,9 @@ impl WatchStream {
 
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // Do not send this reply: one watcher has not reached the revision, because its events could not be read.
-            // Request progress again instead. If that watcher has ended, the new request may be answered at once.
+            // Do not send the reply to the progress request. A watcher's events could not be read, so that watcher has
+            // not reached the revision. Repeat the request instead. If that watcher has ended, the new request may be
+            // answered at once.
             Some(_) => deliveries.extend(self.request_progress()),
             None => {}
         }
@@ -225,8 +227,8 @@ impl Registry {
             match queued.item {
                 Item::Event { event, .. } => {
                     // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
-                    // If the queue holds nothing more for the watcher, use `reached` if that is higher. `reached` is
-                    // the revision that the store had when the watcher finished reading history.
+                    // If no more items are queued for the watcher, it also has all events up to `reached`, the store's
+                    // revision when the watcher last caught up. Then use the higher of the two revisions.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -254,8 +256,8 @@ impl Registry {
         } else if stream.progress_asked && stream.behind == 0 {
             stream.progress_asked = false;
             // As in etcd, a stream gets no reply if it has no watchers, or if a watcher starts at a future revision.
-            // The reason for the second rule: a client that reconnects restarts all its watchers from the revision in
-            // the reply. A watcher with a later start revision would get events that it did not ask for.
+            // The second rule exists because a client that reconnects restarts all its watchers from the revision in
+            // the reply. A watcher with a later start revision would then get events that it did not ask for.
             if !stream.watchers.is_empty() && !stream.is_ahead(published) {
                 taking.progress = Some(published);
             }

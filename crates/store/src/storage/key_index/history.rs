@@ -1,7 +1,8 @@
 //! The versions of one key, and the rule that decides which of them a compaction drops.
 //!
-//! A leaf has the newest version of each key in one table. Most keys have no other version, and only the rest get a
-//! [`History`] with the older ones. The versions of a key are in strictly increasing (main, sub) order.
+//! A leaf stores the newest version of each of its keys in one table. Most keys have no other version. A key that has
+//! older versions keeps them in a [`History`]. The versions of a key are in strictly increasing order of (main
+//! revision, sub revision).
 
 use super::table::VersionTable;
 use super::version::Version;
@@ -9,7 +10,9 @@ use crate::kv::revision::Revision;
 use std::mem;
 use std::ops::Range;
 
-/// A compaction always copies a history of up to this many versions, so that short histories waste no space.
+/// When a compaction drops versions from a history of at most this length, it copies the remaining versions to a new
+/// table. So a short history never holds unused rows. In a longer history, the dropped rows may stay in the table for a
+/// while.
 const FEW: usize = 64;
 
 /// The versions of a key before its newest one, oldest first. A history in a leaf is never empty.
@@ -18,8 +21,8 @@ pub(super) struct History {
     /// The position of the key in its leaf.
     pub(super) position: u8,
     table: VersionTable,
-    /// The first `forgotten` rows of `table` are compacted but not yet removed. They are always fewer than half.
-    /// Removing them lazily keeps compaction cheap for a key with millions of versions.
+    /// Number of rows at the start of `table` that a compaction has dropped, but that are not yet removed. It is always
+    /// less than half of the rows. Removing them lazily keeps compaction cheap for a key with millions of versions.
     forgotten: u32,
 }
 
@@ -32,7 +35,7 @@ impl History {
         self.table.len() - self.forgotten as usize
     }
 
-    /// Returns the row of the table that holds the version with this number.
+    /// Returns the row of `table` that holds version `number`. Number 0 is the oldest version that is not compacted.
     fn row(&self, number: usize) -> usize {
         self.forgotten as usize + number
     }
@@ -42,7 +45,7 @@ impl History {
     }
 
     pub(super) fn push(&mut self, version: Version) {
-        // Reuse the space of forgotten versions instead of growing, if there is enough of it.
+        // If the table is full and more than an eighth of its rows are compacted, reuse those rows instead of growing.
         if self.table.is_full() && self.forgotten as usize > self.table.len() / 8 {
             self.table.remove_first(mem::take(&mut self.forgotten) as usize);
         }
@@ -69,9 +72,11 @@ impl History {
         table
     }
 
-    /// Returns what remains without the `forgotten` oldest versions, or `None` if nothing does. Usually the remaining
-    /// versions are copied, so that the caller can free `self` later. If most of a long history remains, it is moved
-    /// out of `self`, and the old versions are only marked as forgotten.
+    /// Returns this history without its `forgotten` oldest versions, or `None` if no version remains.
+    ///
+    /// Usually the remaining versions are copied, and the caller can free `self` later. The copy is skipped if nothing
+    /// is dropped, or if most of a long history remains. The table is then moved out of `self`, and the dropped
+    /// versions stay in it as unused rows.
     pub(super) fn without(&mut self, forgotten: usize) -> Option<Self> {
         let (first, end) = (self.row(forgotten), self.table.len());
         if forgotten == 0 || (end > FEW && first < end / 2) {
@@ -114,7 +119,7 @@ impl Versions<'_> {
         self.newest
     }
 
-    /// Returns the version with a number below [`Self::len`].
+    /// Returns version `number`, where 0 is the oldest. `number` must be less than [`Self::len`].
     pub(crate) fn get(self, number: usize) -> Version {
         match self.older {
             Some(older) if number < older.len() => older.table.get(older.row(number)),
@@ -122,7 +127,7 @@ impl Versions<'_> {
         }
     }
 
-    /// Returns the versions with these numbers.
+    /// Returns the versions whose numbers are in the range. Number 0 is the oldest version.
     pub(crate) fn range(self, numbers: Range<usize>) -> impl DoubleEndedIterator<Item = Version> {
         numbers.map(move |number| self.get(number))
     }
@@ -132,9 +137,10 @@ impl Versions<'_> {
         self.range(0..self.len())
     }
 
-    /// Returns the number of versions for which `is_early` is true. They must be the oldest ones.
+    /// Returns the number of versions for which `is_early` is true, by binary search. All of these versions must be
+    /// older than the versions for which it is false.
     pub(crate) fn partition_point(self, is_early: impl Fn(&Version) -> bool) -> usize {
-        // Most reads want the newest version, which is at hand.
+        // Most reads want the newest version, so check it before searching the older ones.
         if self.newest.is_none_or(|newest| is_early(&newest)) {
             return self.len();
         }
@@ -156,15 +162,15 @@ impl Versions<'_> {
         self.partition_point(|version| version.main <= revision).checked_sub(1).map(|number| self.get(number))
     }
 
-    /// Returns the number of the version that was written at exactly this revision, and that version.
+    /// Finds the version that was written at exactly `revision`. Returns its number (0 for the oldest) and the version.
     pub(crate) fn find(self, revision: Revision) -> Option<(usize, Version)> {
         let number = self.partition_point(|version| version.revision() <= revision).checked_sub(1)?;
         Some((number, self.get(number))).filter(|(_, version)| version.revision() == revision)
     }
 
-    /// Returns how many of the oldest versions a compaction drops. It keeps the newest version at or below
-    /// `compact_revision` and drops all older ones. It drops that version, too, if it is a deletion below
-    /// `compact_revision`.
+    /// Returns how many of the oldest versions a compaction drops. Of the versions at or below `compact_revision`, the
+    /// compaction keeps only the newest. If that version is a deletion and is below `compact_revision`, it is dropped
+    /// too.
     pub(crate) fn forgotten(self, compact_revision: i64) -> usize {
         let reached = self.partition_point(|version| version.main <= compact_revision);
         let Some(newest) = reached.checked_sub(1).map(|number| self.get(number)) else { return 0 };

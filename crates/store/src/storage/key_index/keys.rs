@@ -10,8 +10,8 @@ use std::cmp::Ordering;
 use std::iter;
 use std::ops::{ControlFlow, Range};
 
-/// Reserves room for `additional` elements, growing the list in small steps. Nodes live long and are mostly full, so
-/// doubling the capacity would waste up to half of it.
+/// Reserves room for `additional` elements, growing the list in small steps. Tree nodes live long and are mostly full.
+/// If their lists doubled in capacity as usual, up to half of that memory would stay unused.
 pub(super) fn make_room<T>(list: &mut Vec<T>, additional: usize) {
     if list.capacity() - list.len() < additional {
         list.reserve_exact(additional.max(list.len() / 8).max(2));
@@ -38,7 +38,8 @@ impl KeyList {
         self.ends.len()
     }
 
-    /// Returns the total length of the whole keys. A key without the prefix makes the buffer this long.
+    /// Returns the total length of all keys, counting the common prefix once per key. This is the space that the keys
+    /// need in the worst case, when an inserted key leaves them without a common prefix.
     pub(super) fn byte_length(&self) -> usize {
         self.bytes.len() - self.prefix_bytes + self.len() * self.prefix_bytes
     }
@@ -135,14 +136,15 @@ impl KeyList {
         let kept = (0..self.len()).filter(|&position| keep(position));
         let (Some(first), Some(last)) = (kept.clone().next(), kept.clone().next_back()) else { return Self::default() };
 
-        // The keys are sorted, so all of them share what the first and the last one share.
+        // The keys are sorted, so the common prefix of the first and the last key is common to all of them.
         let shared = self.prefix_bytes + shared_bytes(self.suffix(first), self.suffix(last));
         self.with_prefix(&self.get(first)[..shared], kept)
     }
 
     /// Returns a copy of the keys at `positions`, which must all begin with `prefix`.
     fn with_prefix(&self, prefix: &[u8], positions: impl Iterator<Item = usize> + Clone) -> Self {
-        // A shorter prefix gives some of its bytes to each suffix, and a longer one takes some.
+        // If the new prefix is shorter than the old one, the rest of the old prefix (`given`) moves to the start of
+        // each suffix. If the new prefix is longer, each suffix loses its first `taken` bytes.
         let given = self.prefix().get(prefix.len()..).unwrap_or_default();
         let taken = prefix.len().saturating_sub(self.prefix_bytes);
         let suffix_bytes: usize =
@@ -179,7 +181,8 @@ impl KeyList {
         });
     }
 
-    /// Appends the list to `out`: the number of keys, the lengths of the prefix and of each suffix, and their bytes.
+    /// Appends the list to `out` in this order: the number of keys, the length of the prefix, the length of each
+    /// suffix, the prefix, and the suffixes.
     pub(super) fn export(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
         put_varint(out, self.prefix_bytes as u64);
@@ -187,7 +190,8 @@ impl KeyList {
         out.extend_from_slice(&self.bytes);
     }
 
-    /// Reads what [`Self::export`] wrote. Returns `None` unless the bytes are from 1 to `keys_max` sorted keys.
+    /// Reads what [`Self::export`] wrote. Returns `None` if the bytes are malformed, if the keys are not sorted, or if
+    /// their number is outside `1..=keys_max`.
     pub(super) fn import(reader: &mut Reader<'_>, keys_max: usize) -> Option<Self> {
         let count = usize::try_from(reader.varint()?).ok().filter(|count| (1..=keys_max).contains(count))?;
         let mut end = u32::try_from(reader.varint()?).ok()?;

@@ -50,8 +50,8 @@ impl Leaf {
         }
     }
 
-    /// Adds a version to a key, and returns the one before. Panics unless it is newer, since the log is in revision
-    /// order.
+    /// Adds a version to the key at `position`, and returns the key's previous version. Panics if `version` is not
+    /// newer than the previous one, because changes must arrive in revision order.
     pub(super) fn push(&mut self, position: usize, version: Version) -> Version {
         let previous = self.newest.get(position);
         assert!(
@@ -76,7 +76,8 @@ impl Leaf {
         &mut self.histories[found]
     }
 
-    /// Moves a version from one location to another. Returns false if the key does not have it at `from`.
+    /// Changes a version's location from `from` to `to`. The version belongs to the key at `position` and was written
+    /// at `revision`. Returns false if there is no such version, or if its location is not `from`.
     pub(super) fn relocate(&mut self, position: usize, revision: Revision, from: Location, to: Location) -> bool {
         let found = self.versions(position).find(revision);
         let Some((number, version)) = found.filter(|(_, version)| version.location == from) else { return false };
@@ -109,8 +110,8 @@ impl Leaf {
         self.newest.append(&right.newest);
     }
 
-    /// Drops the `forgotten[i]` oldest versions of each key `i`, and the keys that have none left. The leaf is built
-    /// anew, and the old one is returned, so that its memory can be freed later.
+    /// Drops the `forgotten[i]` oldest versions of each key `i`, and removes the keys that have no version left. The
+    /// call rebuilds the leaf and returns the old leaf, so that the caller can free its memory later.
     pub(super) fn forget(&mut self, forgotten: &[usize; LEAF_KEYS_MAX]) -> Self {
         let mut old = mem::take(self);
         let is_kept: [bool; LEAF_KEYS_MAX] =

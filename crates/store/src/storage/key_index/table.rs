@@ -1,8 +1,9 @@
 //! A list of versions in about a third of the memory that a `Vec<Version>` would take.
 //!
 //! Each version is a row of numbers, and each column has as many bytes as its largest number needs. So a column of
-//! zeros, such as the lease of most keys, takes no space. All rows are equally long, which keeps access by position and
-//! binary search. A number that does not fit widens its column in all rows, which happens at most eight times.
+//! zeros, such as the lease of most keys, takes no space. All rows are equally long, which allows access by position
+//! and binary search. If a new number does not fit its column, the column is widened in all rows. This happens at most
+//! eight times per column.
 
 use super::keys::make_room;
 use super::version::Version;
@@ -14,7 +15,8 @@ use std::ops::Range;
 const COLUMNS: usize = 9;
 /// The column of [`Version::lease`].
 const LEASE: usize = 4;
-/// Room for the longest row. A number is always copied as eight bytes, whatever its width.
+/// A buffer for one row, with eight bytes for each column. Each number is read and written as a whole `u64`, even if
+/// its column is narrower, so the buffer must be this long for every row.
 type PaddedRow = [u8; 8 * COLUMNS];
 
 /// Versions in rows of equal length.
@@ -22,7 +24,7 @@ type PaddedRow = [u8; 8 * COLUMNS];
 pub(super) struct VersionTable {
     bytes: Vec<u8>,
     rows: u32,
-    /// The bytes of each column, from 0 to 8.
+    /// The width of each column in bytes, from 0 to 8.
     widths: [u8; COLUMNS],
     /// The sum of `widths`.
     row_bytes: u8,
@@ -37,12 +39,13 @@ impl VersionTable {
         self.rows as usize
     }
 
-    /// Returns false if no row has a lease.
+    /// Returns whether some row may have a lease. If the result is false, no row has one. It can be true although no
+    /// row has a lease, because the lease column keeps its width when leases go away.
     pub(super) fn may_have_leases(&self) -> bool {
         self.widths[LEASE] > 0
     }
 
-    /// Returns where some rows lie in `bytes`.
+    /// Returns the range of `bytes` that holds `rows`.
     fn place(&self, rows: Range<usize>) -> Range<usize> {
         rows.start * usize::from(self.row_bytes)..rows.end * usize::from(self.row_bytes)
     }
@@ -80,7 +83,8 @@ impl VersionTable {
         self.insert(self.len(), version);
     }
 
-    /// Returns a version as a row. The columns are first widened to fit it.
+    /// Encodes a version as a row. If one of its numbers does not fit its column, that column is first widened in all
+    /// rows.
     fn encode_row(&mut self, version: Version) -> PaddedRow {
         let numbers = numbers_of(version);
         let widths = std::array::from_fn(|column| self.widths[column].max(width_of(numbers[column])));
@@ -99,7 +103,7 @@ impl VersionTable {
         padded
     }
 
-    /// Reserves room for more rows of the present length.
+    /// Reserves room for `rows` more rows, assuming that no column is widened.
     pub(super) fn reserve(&mut self, rows: usize) {
         self.bytes.reserve_exact(self.place(0..rows).len());
     }
@@ -129,7 +133,7 @@ impl VersionTable {
         copy
     }
 
-    /// Removes the first rows, and keeps their room.
+    /// Removes the first `rows` rows. The capacity stays the same.
     pub(super) fn remove_first(&mut self, rows: usize) {
         self.bytes.drain(self.place(0..rows));
         self.rows -= rows as u32;
@@ -152,14 +156,14 @@ impl VersionTable {
         self.bytes.capacity()
     }
 
-    /// Appends some rows to `out`, as a table of their own.
+    /// Appends the encoding of `rows` to `out`. [`Self::import`] reads it as a separate table.
     pub(super) fn export(&self, rows: Range<usize>, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.widths);
         put_varint(out, rows.len() as u64);
         out.extend_from_slice(&self.bytes[self.place(rows)]);
     }
 
-    /// Reads what [`Self::export`] wrote. Returns `None` if the bytes are no table.
+    /// Reads what [`Self::export`] wrote. Returns `None` if the bytes are not a valid table.
     pub(super) fn import(reader: &mut Reader<'_>) -> Option<Self> {
         let widths: [u8; COLUMNS] = reader.take(COLUMNS)?.try_into().ok()?;
         // The first column holds the revision, which is never 0.
@@ -172,13 +176,13 @@ impl VersionTable {
     }
 }
 
-/// Returns the bytes that a number needs.
+/// Returns the number of bytes needed to store `number`. Zero needs none.
 fn width_of(number: u64) -> u8 {
     (u64::BITS - number.leading_zeros()).div_ceil(8) as u8
 }
 
-/// Returns the columns of a version. The create revision is stored as its difference in bits to the main revision, so
-/// it is 0 for a key that was written once.
+/// Returns the numbers that make up a version's row. The create revision is stored XORed with the main revision. For a
+/// key that was written once, the two are equal, so the result is 0 and needs no bytes.
 fn numbers_of(version: Version) -> [u64; COLUMNS] {
     let Version { main, sub, create_revision, version, lease, location } = version;
     [

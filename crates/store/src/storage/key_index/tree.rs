@@ -22,15 +22,16 @@ use std::ops::ControlFlow;
 
 /// Maximum number of children of an inner node.
 const CHILDREN_MAX: usize = 64;
-/// A node with more bytes of keys than this splits before it is full, so that an insertion moves few bytes.
+/// A node splits when its keys total more than this many bytes, even if it has room for more keys. This limits the
+/// bytes that an insertion must move.
 const NODE_KEY_BYTES_MAX: usize = 16 << 10;
-/// Long keys do not split a node with fewer children than this.
+/// An inner node that exceeds `NODE_KEY_BYTES_MAX` splits only if it has at least this many children.
 const CHILDREN_MIN_TO_SPLIT: usize = 4;
 
 /// A callback that a walk calls with each key and its versions. It returns whether the walk continues.
 type Visit<'a> = dyn FnMut(&[u8], Versions<'_>) -> ControlFlow<()> + 'a;
 
-/// An ordered index with subtree counts.
+/// An ordered index from each key to its versions. It is a B+ tree that also counts the live keys in each subtree.
 #[derive(Default)]
 pub struct KeyIndex {
     root: Node,
@@ -90,7 +91,7 @@ impl KeyIndex {
         appended.previous
     }
 
-    /// Returns all versions of a key, which are none if the key is unknown.
+    /// Returns all versions of a key. The result is empty if the index does not have the key.
     pub fn get(&self, key: &[u8]) -> Versions<'_> {
         let leaf = self.root.leaf(key);
         leaf.keys.search(key).map(|position| leaf.versions(position)).unwrap_or_default()
@@ -136,13 +137,13 @@ impl KeyIndex {
         }
     }
 
-    /// Does one step of a compaction at `compact_revision`. The step covers the keys after `after`, at most `keys_max`
-    /// but at least one. Returns the last key covered, which is `after` for the next step, or `None` at the end of the
-    /// index.
+    /// Does one step of a compaction at `compact_revision`. The step processes up to `keys_max` keys that follow the
+    /// key `after`. A `keys_max` of 0 counts as 1. Returns the last key processed, to be passed as `after` to the next
+    /// step, or `None` at the end of the index.
     ///
     /// Each key keeps all versions above `compact_revision`. It also keeps its newest version at or below that
-    /// revision, unless this is a deletion below it. `dead` is called with the location of each dropped version, and
-    /// the memory to be freed goes to `spent`.
+    /// revision, unless that version is a deletion below `compact_revision`. `dead` is called with the location of each
+    /// dropped version. Replaced leaves are added to `spent`, so that the caller can free their memory later.
     pub fn prune(
         &mut self,
         after: Option<&[u8]>,
@@ -213,7 +214,8 @@ impl KeyIndex {
         leaves
     }
 
-    /// Returns the leaf that `key` belongs into, and the lower bound of the next leaf, if there is one.
+    /// Returns the leaf that holds `key` or would hold it. Also returns a lower bound for the keys of the next leaf, or
+    /// `None` if there is no next leaf.
     pub(super) fn leaf_from(&self, key: &[u8]) -> (&Leaf, Option<Vec<u8>>) {
         let (mut node, mut next) = (&self.root, None);
         loop {
@@ -230,7 +232,8 @@ impl KeyIndex {
         }
     }
 
-    /// Adds a whole leaf at the right edge. Returns false, and changes nothing, unless its keys are above all others.
+    /// Adds a whole leaf after the last leaf. Its keys must be greater than all keys in the index. If they are not, the
+    /// call changes nothing and returns false.
     pub(super) fn push_leaf(&mut self, leaf: Leaf) -> bool {
         let (first, last) = (leaf.keys.get(0), self.root.last_key());
         if last.as_ref().is_some_and(|last| *last >= first) {
@@ -272,8 +275,9 @@ struct Totals {
     versions: u64,
 }
 
-/// Whether a node is on the right edge of the tree. When a key is appended at the right edge, a full node splits off
-/// only its last entry, so that keys inserted in ascending order leave full nodes. Other splits are in the middle.
+/// Whether a node is the rightmost node on its level of the tree. This decides where a full node splits. Normally it
+/// splits in the middle. But if the new entry is the last one of a rightmost node, only that entry is split off. So
+/// inserting keys in ascending order leaves full nodes instead of half-full ones.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Edge {
     Right,
@@ -379,7 +383,8 @@ impl Node {
         }
     }
 
-    /// Adds a leaf with `live` live keys, as if the last leaf had been split. Returns the split of this node, if any.
+    /// Adds `leaf`, which has `live` live keys, after the last leaf of this subtree. The leaf is handled like the right
+    /// part of a split. If this node splits as a result, returns its right part, which the parent must add.
     fn push_leaf(&mut self, leaf: Split, live: u64) -> Option<Split> {
         let Self::Inner(inner) = self else { return Some(leaf) };
         let last = inner.children.len() - 1;
@@ -573,8 +578,9 @@ impl Inner {
         appended
     }
 
-    /// Adds the right part of the child at `position`, which was split. That may in turn split this node. `edge` says
-    /// where the child is.
+    /// Handles a split of the child at `position`, by inserting the right part as the next child. If this node becomes
+    /// too large, it splits too, and the call returns its right part. `edge` tells whether the child was the rightmost
+    /// node on its level.
     fn adopt(&mut self, position: usize, split: Split, edge: Edge) -> Option<Split> {
         let right_live = split.right.live();
         self.live[position] -= right_live;
@@ -605,7 +611,7 @@ impl Inner {
     fn prune(&mut self, after: Option<&[u8]>, pruning: &mut Pruning<'_>) {
         let first = after.map_or(0, |after| self.separators.up_to(after));
         let mut position = first;
-        // Only the first child can hold keys at or before `after`.
+        // Pass `after` only to the first child visited. All keys in the later children are greater than `after`.
         let mut starts = iter::once(after).chain(iter::repeat(None));
         while position < self.children.len() && pruning.keys_left > 0 {
             self.children[position].prune(starts.next().flatten(), pruning);

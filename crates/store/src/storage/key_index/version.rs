@@ -51,13 +51,15 @@ impl Version {
         self.version == 0
     }
 
-    /// Returns the bytes of the key and its value. The value's length follows from the record's, without a read.
+    /// Returns the length of the key plus the length of its value. It computes the value's length from the length of
+    /// the record, so it does not read the disk.
     pub(crate) fn stored_bytes(&self, key: &[u8]) -> u64 {
         let field = |number: i64| if number == 0 { 0 } else { 1 + varint_length(number as u64) };
         let numbers: usize = [self.create_revision, self.main, self.version, self.lease].map(field).iter().sum();
         let value_field = self.location.key_value_bytes().saturating_sub(numbers + field(key.len() as i64) + key.len());
 
-        // The value's field consists of a tag, the length as a varint, and the value.
+        // The value's protobuf field consists of a tag, the length as a varint, and the value. The tag and the varint
+        // take 2 to 6 bytes together. Try each size, and keep the one that gives a field of `value_field` bytes.
         let mut lengths = (2..=6).filter_map(|head| value_field.checked_sub(head));
         let value = lengths.find(|&length| field(length as i64) + length == value_field).unwrap_or(0);
         (key.len() + value) as u64

@@ -42,8 +42,8 @@ pub struct RevLog {
     pub(super) active: Option<Active>,
     /// Dead records of each segment in `sealed` and `active`.
     pub(super) dead: BTreeMap<u32, Arc<DeadRecords>>,
-    /// Cached sums over the segments. They exclude the length of `active`, and the outputs of a rewrite that have not
-    /// yet replaced their sources.
+    /// Cached byte counts of the segments. They exclude the length of `active`. They also exclude the new segments that
+    /// a running rewrite has written, until those replace the old segments in the log.
     pub(super) sizes: Sizes,
     pub(super) retired: Vec<Retired>,
     pub(super) leftovers: Leftovers,
@@ -84,12 +84,14 @@ pub(super) struct Retired {
     pub(super) named: Named,
 }
 
-/// Whether a checkpoint lists a retired segment, so that a restart may need its file.
+/// Whether a checkpoint still lists a segment that a rewrite has replaced. If one does, a restart may need the
+/// segment's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Named {
     /// The latest checkpoint may list the segment.
     Yes,
-    /// The latest sync left the segment out, but the checkpoint for that sync is not yet known to be durable.
+    /// The latest sync omitted the segment from its list for the next checkpoint. That checkpoint is not yet known to
+    /// be durable.
     NotNext,
     /// A checkpoint without the segment is durable, so no restart needs the file.
     No,
@@ -136,7 +138,7 @@ impl RevLog {
             let path = format!("{folder}/{name}");
             let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
             if is_unused && !is_removed(&path, disk.remove(&path))? {
-                // The file is still open, so no new segment may reuse its name.
+                // The file could not be removed because it is still open. Make sure that no new segment gets its name.
                 last_id = last_id.max(segment_id(&name).unwrap_or(0));
                 leftovers.waiting.push(path);
             }
@@ -161,7 +163,8 @@ impl RevLog {
         segments: &[SegmentRef],
     ) -> Self {
         let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
-        // `has_failed` makes every write fail, because the files in the folder belong to the damaged log.
+        // Set `has_failed` so that every write fails. The files in the folder belong to the damaged log, and this
+        // stand-in must not change them.
         Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
     }
 
@@ -194,15 +197,15 @@ impl RevLog {
         self.view.clone()
     }
 
-    /// Returns the revision of the newest record, or 0.0 if there is none.
+    /// Returns the revision of the newest record. If there is no record, both the main and the sub revision are 0.
     pub fn last_revision(&self) -> Revision {
         self.last
     }
 
     /// Appends a record and returns its location. The record is readable at once, and durable after the next sync.
     ///
-    /// Panics unless the revision is above all others, the payload is an encoded `mvccpb.KeyValue`, and the author, which may be
-    /// empty, has at most [`super::AUTHOR_BYTES_MAX`].
+    /// `revision` must be higher than every revision in the log, and `key_value` must be an encoded `mvccpb.KeyValue`.
+    /// `author` may be empty, and must have at most [`super::AUTHOR_BYTES_MAX`] bytes. The call panics otherwise.
     pub fn append(
         &mut self,
         revision: Revision,
@@ -218,9 +221,9 @@ impl RevLog {
         self.guarded(|log| log.begin_sync_all()?.finish())
     }
 
-    /// Writes the buffered records to the file, and leaves the slow fsyncs to the caller, who runs [`Syncing::finish`].
-    /// Only one sync may be in progress: the caller must report its end with [`Self::checkpointed`] or [`Self::fail`]
-    /// before it begins another.
+    /// Begins a sync by writing the buffered records to the file. The caller then runs the slow fsyncs with
+    /// [`Syncing::finish`]. Only one sync may be in progress. Before the caller begins another, it must call
+    /// [`Self::checkpointed`] or [`Self::fail`].
     pub fn begin_sync(&mut self) -> Result<Syncing, DiskError> {
         self.guarded(Self::begin_sync_all)
     }
@@ -230,11 +233,12 @@ impl RevLog {
         self.has_failed = true;
     }
 
-    /// Marks a record that compaction made unreachable, so that `open` skips it even if it is still in a file. If a
-    /// rewrite has moved the record and reported its new location, the old location needs no mark.
+    /// Marks a record that compaction has dropped, so that `open` skips it even if it is still in a file. If a rewrite
+    /// has moved the record and has reported the move to the caller, only the new location needs to be marked.
     pub fn mark_dead(&mut self, location: Location) {
-        // During a rewrite a record may have two locations, and both must be marked. Otherwise a restart could
-        // resurrect the key, because its deletion may be dropped before the record's new location is reported.
+        // A running rewrite may have copied the record, while the caller still knows only the old location. Mark the
+        // copy too. Otherwise a restart could bring back a deleted key: if compaction has dropped both a put and the
+        // later deletion, `open` would skip the deletion but load the unmarked copy of the put.
         let copied = self.rewriting.as_ref().and_then(|rewriting| rewriting.copied_to(location));
         let is_placed = self.rewriting.as_ref().is_some_and(Rewriting::is_placed);
         if let Some(copied) = copied {
@@ -264,7 +268,8 @@ impl RevLog {
         (self.sizes.record_bytes + active).saturating_sub(self.sizes.dead_bytes)
     }
 
-    /// Returns the total bytes of all segments before compression, including buffered records and files that wait for deletion.
+    /// Returns the total bytes of all segments before compression. This includes buffered records, and files that wait
+    /// for deletion.
     pub fn disk_bytes(&self) -> u64 {
         let active = self.active.as_ref().map_or(0, |active| active.segment.length());
         let outputs: u64 =
@@ -296,8 +301,8 @@ impl RevLog {
         self.measure();
     }
 
-    /// Deletes one unused file, and returns whether there was such a file. The disk space is freed once no view holds
-    /// the segment.
+    /// Deletes one unused file, and returns whether there was such a file. The disk space is freed only when no
+    /// reader's [`SegmentSet`] refers to the segment.
     pub fn delete_file(&mut self) -> Result<bool, DiskError> {
         self.guarded(|log| {
             let is_needed =
@@ -424,7 +429,7 @@ impl RevLog {
         }
         let names = std::mem::take(&mut self.names_changed).then(|| (self.disk.clone(), self.folder.clone()));
 
-        // The checkpoint for this sync does not list the segments that are retired so far.
+        // The checkpoint that follows this sync will not list any segment that a rewrite has already replaced.
         for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::Yes) {
             retired.named = Named::NotNext;
         }
@@ -439,7 +444,7 @@ impl RevLog {
         self.ordered().map(|segment| self.reference_of(segment)).collect()
     }
 
-    /// Returns the reference by which a checkpoint would list a segment now.
+    /// Returns the entry that a checkpoint would hold for this segment if the checkpoint were written now.
     pub(super) fn reference_of(&self, segment: &Segment) -> SegmentRef {
         let dead_offsets = self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
         SegmentRef { dead_offsets, ..segment.reference() }

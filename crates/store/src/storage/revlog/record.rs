@@ -5,8 +5,10 @@
 //! crc32c u32 | body length u32 | flags u8 | main u64 | sub u32 | [author length u8 | author] | payload
 //! ```
 //! Numbers are little endian. The checksum covers all bytes after it, and the body begins with the flags. Flag bit 0
-//! marks a deletion, and bit 1 a record with an author. A location holds the sizes of both parts, so the length of a reply
-//! is known before its records are read.
+//! marks a deletion, and bit 1 marks a record with an author (who made the write, and when).
+//!
+//! A `Location` holds the length of the record and the length of its author. The length of the payload follows from
+//! these two, so the store can compute the size of a reply before it reads the records.
 
 use crate::kv::encode::{u32_at, u64_at};
 use crate::kv::revision::Revision;
@@ -20,7 +22,8 @@ pub(crate) const FRAME_BYTES: usize = 8;
 pub const RECORD_OVERHEAD: usize = FRAME_BYTES + 13;
 const FLAG_DELETION: u8 = 1;
 const FLAG_AUTHOR: u8 = 2;
-/// Maximum length of an encoded author. Together with its length it fits [`Location::author_bytes`].
+/// Maximum length of an encoded author. With its one-byte length prefix, an author takes at most 255 bytes, so that
+/// size fits in the `u8` [`Location::author_bytes`].
 pub const AUTHOR_BYTES_MAX: usize = 254;
 /// Maximum length of a record. It keeps offsets within a segment below 2^32, with room for the segment's header.
 const RECORD_BYTES_MAX: usize = (u32::MAX - 1024) as usize;
@@ -34,7 +37,8 @@ pub struct Location {
     pub offset: u32,
     /// Length of the record in bytes, including its frame.
     pub length: u32,
-    /// The part of `length` that the author and its length take; 0 for a record without an author.
+    /// Number of bytes in the record that hold the author, including its one-byte length prefix. It is 0 for a record
+    /// without an author.
     pub author_bytes: u8,
 }
 
@@ -143,7 +147,7 @@ pub(crate) fn encode(buffer: &mut Vec<u8>, revision: Revision, deletion: bool, k
     }
     buffer.extend_from_slice(key_value);
 
-    // Fill in the frame. The checksum comes last, because it covers the length.
+    // Fill in the body length and the checksum. Compute the checksum last, because it also covers the body length.
     let length = buffer.len() - start;
     assert!(length <= RECORD_BYTES_MAX, "a record of {length} bytes fits no segment");
     let body_length = (length - FRAME_BYTES) as u32;
@@ -175,8 +179,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Parts, String> {
         .ok_or_else(|| format!("a record whose flags, {:02x}, are unknown or do not fit it", bytes[FRAME_BYTES]))
 }
 
-/// Returns the offset of the payload in the record at the start of `bytes`. Returns `None` if the record is too short or has
-/// unknown flags.
+/// Returns the offset of the payload in the record at the start of `bytes`. Returns `None` if the record is too short
+/// or has unknown flags.
 pub(crate) fn payload_start(bytes: &[u8]) -> Option<usize> {
     let start = match *bytes.get(FRAME_BYTES)? & !FLAG_DELETION {
         0 => RECORD_OVERHEAD,
@@ -199,13 +203,15 @@ pub(crate) fn parts_of(bytes: &[u8]) -> Option<Parts> {
     })
 }
 
-/// Parses the index fields of a payload. Returns `None` if the payload is not an encoded `mvccpb.KeyValue`.
+/// Parses the fields of a payload that the key index needs. Returns `None` if the payload is not an encoded
+/// `mvccpb.KeyValue`.
 pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'_>> {
     let mut reader = Reader { bytes: key_value, position: 0 };
     let mut fields = KeyFields { key: &[], create_revision: 0, version: 0, lease: 0 };
     while reader.position < key_value.len() {
         let tag = reader.varint()?;
-        // A protobuf tag consists of a field number and a wire type. Other fields are skipped by their wire type.
+        // A protobuf tag consists of a field number and a wire type. For a field that the index does not need, the wire
+        // type tells how to skip it.
         match (tag >> 3, tag & 7) {
             (0, _) => return None,
             (1, 2) => fields.key = reader.delimited()?,
@@ -222,8 +228,8 @@ pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'
     Some(if deletion { KeyFields { create_revision: 0, version: 0, lease: 0, ..fields } } else { fields })
 }
 
-/// Returns where the value lies in a payload. The range is empty if there is none, or if the fields are not in the order
-/// in which the store writes them.
+/// Returns the byte range of the value within an encoded `mvccpb.KeyValue`. The range is empty if there is no value, or
+/// if the fields are not in the order in which the store writes them.
 pub(super) fn value_range(key_value: &[u8]) -> Range<usize> {
     let mut reader = Reader { bytes: key_value, position: 0 };
     let mut find = || loop {
