@@ -36,6 +36,7 @@ func storeKeys(r *run, count, versions int) *harness.Server {
 	r.restart(c, syscall.SIGKILL)
 	r.awaitCompression(member)
 	r.restart(c, syscall.SIGTERM)
+	r.readOldest(member)
 	r.addBytes("memory after the restart", member.Memory())
 	r.addBytes("disk", diskUsed(member.DataDir))
 	return member
