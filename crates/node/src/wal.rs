@@ -373,7 +373,7 @@ impl Wal {
         Ok(number)
     }
 
-    /// Records a clean shutdown, so that the next start knows that the log is complete.
+    /// Writes a record that marks a clean shutdown. Recovery reports it in [`Recovered::clean`].
     pub fn mark_clean(&mut self) -> Result<(), DiskError> {
         self.write(&[Record::Clean])
     }

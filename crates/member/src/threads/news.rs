@@ -10,8 +10,8 @@ use std::time::Instant;
 impl ApplyThread {
     fn notify_node(&mut self, input: Input) {
         match input {
-            // Every change to the keys of etcd's v2 API produces this input. It is not urgent, so it need not wake the
-            // node.
+            // This input is frequent, because changes to the keys of etcd's v2 API produce it. It is not urgent, so it
+            // need not wake the node.
             Input::V2Time(time_ns) => {
                 self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);

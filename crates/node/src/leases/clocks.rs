@@ -199,8 +199,9 @@ impl LeaseClocks {
     /// Returns as many deadlines as fit into one message, in ascending order of id from `first_id`. Also returns the id
     /// at which the next page begins, if there is one.
     pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
-        // A page merges the deadlines of applied leases (`by_id`) with those of grants that are not applied yet
-        // (`ahead`). Take one item more than a page holds from each map, to learn the first id of the next page.
+        // A page merges the deadlines of applied leases (`by_id`) with those of grants and renewals that are not
+        // applied yet (`ahead`). Take one item more than a page holds from each map, to learn the first id of the next
+        // page.
         let take = ITEMS_PER_MESSAGE_MAX + 1;
         let applied = self.by_id.range(first_id..).take(take);
         let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));

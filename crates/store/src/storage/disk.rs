@@ -6,7 +6,8 @@ use std::io;
 pub(crate) use quorate_disk::is_left_behind;
 pub use quorate_disk::{Disk, DiskFile, read_exact_at};
 
-/// Takes the outcome of a removal: `false` when something is in use, and is to be removed later. What is absent is gone.
+/// Interprets the result of removing a file. Returns `false` if the file is in use and must be removed later. A file that
+/// does not exist counts as removed.
 pub(crate) fn is_removed(path: &str, removed: io::Result<()>) -> Result<bool, DiskError> {
     match removed {
         Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Ok(false),

@@ -421,7 +421,7 @@ impl Registry {
         }
         for (from, address) in boarding.into_iter().take(BATCH) {
             self.set_stage(address, Stage::Scanning);
-            debug_assert!(from >= at, "nobody gets on behind its beginning");
+            debug_assert!(from >= at, "a watcher joins the scan before the scan has passed its first revision");
         }
         if at <= to { Step::Read { from: at, to } } else { Step::Wait }
     }

@@ -220,8 +220,8 @@ impl WatchHub {
         self.shared.registry.lock().watchers() > 0
     }
 
-    /// Publishes all changes up to `revision`. `events` is `None` if no watcher existed when the changes were applied.
-    /// A watcher that was created since then reads the changes from history.
+    /// Publishes all changes up to `revision`. `events` is `None` if they were not collected, for example because no
+    /// watcher existed when the changes were applied. Watchers then read the changes from history.
     pub(crate) fn publish(&self, revision: i64, events: Option<&mut Vec<EventRecord>>) {
         self.with(|registry| registry.publish(revision, events));
     }

@@ -1,8 +1,9 @@
 //! The registry of all streams and watchers. It publishes events and moves watchers between stages.
 //!
-//! Everything here runs under the hub's single lock, so no operation may take long. Work on many watchers is done in
-//! batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. History is read in
-//! [`super::catch_up`], outside the lock.
+//! Everything here runs under the hub's single lock, so no frequent operation may take long. Work on many watchers is
+//! done in batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. Only rare
+//! events, such as a snapshot or a repair, visit all watchers at once. History is read in [`super::catch_up`], outside
+//! the lock.
 //!
 //! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind gets its history in
 //! one of two ways. The *near queue* serves its watchers in order of arrival. The *shared scan* reads the log once for
