@@ -45,7 +45,8 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// How long a client thread holds back background renewals after it has sent a batch of lease requests.
+/// After a client thread has sent a batch of lease requests, it waits this long before it sends the next one, unless a
+/// request is urgent.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
@@ -216,8 +217,8 @@ impl MemberHandle {
 
     /// Sends this client thread's queued lease requests to the node, in batches. Runs forever on each client thread.
     ///
-    /// Each batch costs a round of messages between the members. So background renewals are held back until a short
-    /// interval has passed since the previous batch.
+    /// Each batch costs a round of messages between the members. So requests are collected until `RENEWAL_INTERVAL` has
+    /// passed since the previous batch. An urgent request ends that wait, and the batch is sent at once.
     pub async fn run_lease_gathering(self) {
         let gathered = self.inner.gathered.own();
         let mut next_batch = tokio::time::Instant::now();

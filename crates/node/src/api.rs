@@ -188,8 +188,8 @@ pub enum Input {
     /// a copy of another member's store replaces it (see [`crate::apply`]). If the cluster has no other member, the
     /// broken store stays in use instead.
     StoreBroken,
-    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`] for a store that
-    /// stayed in use because the cluster had no other member.
+    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`]. It applies only to
+    /// a cluster of one member, where a broken store stays in use.
     StoreWhole,
     /// The records that are currently broken (have a wrong checksum). The node should fetch intact copies from other
     /// members. An empty list means that no record needs repair. The driver reports the list again after each

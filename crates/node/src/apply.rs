@@ -80,7 +80,7 @@ impl<W> Task<W> {
     }
 }
 
-/// The action that the driver must take for a task.
+/// What [`ApplyLoop::admit`] asks its caller, the apply thread or the simulator, to do next.
 #[derive(Debug)]
 pub enum Step<W> {
     /// Pass each entry from [`ApplyLoop::next_entry`] to [`ApplyLoop::apply`]. Then report the index from
@@ -213,7 +213,7 @@ impl<W> ApplyLoop<W> {
         self.store.reader().members().len() > 1
     }
 
-    /// Takes the news that has accumulated, oldest first.
+    /// Takes the events that the driver has yet to log or to pass to the node, oldest first.
     pub fn take_news(&mut self) -> Vec<News> {
         std::mem::take(&mut self.news)
     }

@@ -28,7 +28,7 @@ pub(crate) enum DiskTask {
         /// Index of the last entry that is not needed.
         up_to: u64,
     },
-    /// Keep log files that could be recycled, because a backup still needs their entries.
+    /// Keep the old log files whose entries a backup still needs, instead of reusing or deleting them.
     Hold {
         /// Index of the first entry that the backup needs, or `u64::MAX` if it needs none.
         from: u64,

@@ -8,9 +8,9 @@ use std::borrow::Cow;
 
 pub use quorate_proto::code::Code;
 
-/// `grpc-status`.
+/// The header or trailer that carries a call's status code.
 pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-/// `grpc-message`, percent-encoded.
+/// The header or trailer that carries a call's error text, percent-encoded.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// The error of a failed call. Clients compare both the code and the message.

@@ -152,8 +152,8 @@ struct KeyPrice {
     is_last: bool,
 }
 
-/// Measures the cost of a write. For a transaction, it adds up the work of all comparisons and of both branches. Its
-/// methods return `None` as soon as the sum exceeds `work_max`, which also bounds the time spent on measuring.
+/// A running sum of the work that a write needs. For a transaction, the sum covers all comparisons and both branches.
+/// The meter's methods return `None` as soon as the sum exceeds `work_max`, so measuring never takes long.
 struct Meter<'a> {
     source: Source<'a>,
     hidden: &'a Hidden<'a>,

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Acquire;
 /// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
 /// complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
-/// Maximum number of read results ([`Piece`]) in the cache.
+/// Maximum number of [`Piece`]s of history in the cache.
 const PIECES_MAX: usize = 4;
 
 /// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
