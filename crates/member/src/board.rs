@@ -12,7 +12,7 @@ use std::time::Instant;
 use thiserror::Error;
 use tokio::sync::watch;
 
-/// The reason why a call failed. Each variant maps to a gRPC status with etcd's text.
+/// The reason why a call failed. Each variant maps to a gRPC status, with etcd's text if etcd has the same error.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CallError {
     /// The store rejected the request.
@@ -24,13 +24,14 @@ pub enum CallError {
     /// The call timed out. Its command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
-    /// At least one member would not understand the command. Nothing was changed.
+    /// The command is too new for the cluster's feature level, so a member with an older release might not understand
+    /// it. Nothing was changed.
     #[error("quorate: {}{obstacles}", needed.requirement())]
     LevelTooLow {
         /// The feature level that the command needs.
         needed: FeatureLevel,
-        /// The end of the error message, which names the members that prevent a higher feature level. Each has a clause
-        /// such as `; m2 runs 0.2.0`. The text may be empty.
+        /// The end of the error message. It names the members that keep the cluster from raising its feature level,
+        /// with one clause for each member, such as `; m2 runs 0.2.0`. The text may be empty.
         obstacles: Box<str>,
     },
 }
@@ -68,7 +69,7 @@ impl Clock {
 }
 
 /// The node's latest status, readable by every thread. Subscribers are woken when the node's view of the cluster
-/// changes, for example by a new leader. They are not woken when only the log grows.
+/// changes, for example when a new leader is elected. They are not woken when only the log grows.
 #[derive(Clone)]
 pub struct StatusBoard {
     view: watch::Sender<NodeStatus>,

@@ -45,8 +45,8 @@ const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
 
-/// After a client thread has sent a batch of lease requests, it waits this long before it sends the next one, unless a
-/// request is urgent.
+/// After a client thread has sent a batch of lease requests (renewals and TTL queries) to the node, it waits this long
+/// before it sends the next batch. A request with [`Urgency::Awaited`] ends the wait early.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(20);
 /// A batch that reaches this many lease requests is sent at once, without waiting for [`RENEWAL_INTERVAL`].
 const RENEWAL_BATCH: usize = 64;
@@ -151,7 +151,8 @@ struct LeaseBatch {
 pub enum Urgency {
     /// Send at once, because the client application is probably blocked on the reply.
     Awaited,
-    /// The request may be delayed. It is a periodic renewal, sent long before the lease would expire.
+    /// The request may be delayed to join a batch. This suits periodic lease renewals, which clients send long before
+    /// the lease would expire.
     Background,
 }
 
@@ -218,7 +219,8 @@ impl MemberHandle {
     /// Sends this client thread's queued lease requests to the node, in batches. Runs forever on each client thread.
     ///
     /// Each batch costs a round of messages between the members. So requests are collected until `RENEWAL_INTERVAL` has
-    /// passed since the previous batch. An urgent request ends that wait, and the batch is sent at once.
+    /// passed since the previous batch. A batch is sent earlier if it reaches `RENEWAL_BATCH` requests, or if it holds
+    /// a request with [`Urgency::Awaited`].
     pub async fn run_lease_gathering(self) {
         let gathered = self.inner.gathered.own();
         let mut next_batch = tokio::time::Instant::now();
@@ -322,7 +324,8 @@ impl MemberHandle {
         self.inner.parts.waiting.commands() as u64
     }
 
-    /// Replicates a command that the member itself issues, and returns the outcome when this member has applied it.
+    /// Replicates a command that the member itself issues, such as an automatic compaction. Returns the outcome when
+    /// this member has applied the command.
     ///
     /// `caller` is the identity whose permissions the store checks: a user, or the cluster itself. Pass `None` for an
     /// internal command that needs no permission, such as setting the cluster version.
@@ -370,7 +373,7 @@ impl MemberHandle {
         }
     }
 
-    /// Registers the caller and queues its command for the node. Returns the guard through which the outcome arrives.
+    /// Registers the caller and queues its command for the node. The returned value holds the receiver for the outcome.
     /// This is a separate function so that its local variables do not enlarge the future of [`Self::propose_noted`].
     fn submit(
         &self,
@@ -402,7 +405,8 @@ impl MemberHandle {
         }
         let followed = parts.waiting.followed().follow(id);
 
-        // Only the first command of a batch has to wake the task that posts the batch.
+        // Add the command to this thread's batch, which the task `run_gathering` posts to the node. Only the first
+        // command of a batch has to wake that task.
         let gathered = self.inner.gathered.own();
         let is_first = {
             let mut commands = gathered.commands.lock();
@@ -499,8 +503,8 @@ impl MemberHandle {
     async fn ask_lease(&self, id: i64, renews: bool, urgency: Urgency) -> Result<Option<u64>, CallError> {
         let (ticket, answer) = self.inner.parts.waiting.enter_lease(self.deadline_ms())?;
 
-        // Add the request to this thread's batch. Wake `run_lease_gathering`, which posts the batch to the node, only
-        // if this is the first request or the batch has just become urgent.
+        // Add the request to this thread's batch, which the task `run_lease_gathering` posts to the node. Wake that
+        // task only if this request starts a new batch, or if it makes the batch urgent (due to be sent at once).
         let gathered = self.inner.gathered.own();
         let needs_wake = {
             let mut batch = gathered.leases.lock();
@@ -521,7 +525,8 @@ impl MemberHandle {
         self.ask_store(StoreWork::Moment).await
     }
 
-    /// Reclaims the disk space of all records that this member's store has discarded, and returns when that is done.
+    /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is
+    /// done. Files with very few such records are skipped.
     pub async fn defragment(&self) -> Result<Defragmented, CallError> {
         self.ask_store(StoreWork::Defragment).await
     }

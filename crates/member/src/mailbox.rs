@@ -1,11 +1,13 @@
-//! The node thread's inbox, which collects all input for the node's next turn.
+//! The node thread's inbox. It collects all input for the node's next turn, that is, the next iteration of its event
+//! loop.
 //!
 //! Posting takes one short lock, and wakes the node thread only if it sleeps. Each turn takes the whole content at
 //! once.
 //!
-//! The mailbox has no overall limit, because each source is bounded. The tables in `waiting` bound local commands and
-//! reads. Messages from peers are bounded by [`PEER_BYTES_MAX`], above which their connections are not read. All other
-//! inputs are responses to the node's own effects.
+//! The mailbox has no overall limit, because each source is bounded. The tables in `waiting` bound local commands,
+//! reads and lease requests. Once the messages from peers reach [`PEER_BYTES_MAX`], the member pauses reading from the
+//! peers' connections. The remaining inputs are infrequent, or report on work that the node itself has requested, such
+//! as a write to the log.
 
 use parking_lot::Mutex;
 use quorate_node::api::Input;
@@ -16,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 /// Maximum total size of the peer messages that wait for the node, in bytes.
 pub(crate) const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum capacity, in elements, that each vector of a turn keeps for the next turn.
+/// Maximum capacity, in elements, that each vector in a [`Turn`] keeps when it is cleared for reuse.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
 /// The input for one turn of the node, that is, one iteration of its event loop.
@@ -26,7 +28,7 @@ pub struct Turn {
     pub inputs: Vec<Input>,
     /// Callers' commands, in the order of arrival.
     pub commands: Vec<Command>,
-    /// Ids of commands, from this turn or an earlier one, whose callers have stopped waiting.
+    /// Ids of commands whose callers have stopped waiting. The node may have received these commands earlier.
     pub given_up: Vec<u64>,
     /// Whether the node thread must exit after this turn.
     pub is_stopped: bool,
@@ -100,14 +102,15 @@ impl Mailbox {
         self.state.lock().given_up.push(id);
     }
 
-    /// Returns whether a peer message of `bytes` may be posted. If not, the reader must pause and try again, which puts
-    /// back-pressure on the sender. If no peer message waits, a message of any size is accepted.
+    /// Returns whether a peer message of size `bytes` may be posted. If not, the task that reads the peer's connection
+    /// must pause and try again, which puts back-pressure on the peer. If the mailbox holds no peer message, a message
+    /// of any size is accepted.
     pub fn has_room_for_peer(&self, bytes: usize) -> bool {
         let state = self.state.lock();
         state.peer_bytes == 0 || state.peer_bytes + bytes <= PEER_BYTES_MAX
     }
 
-    /// Posts a peer message of `bytes`. The caller must have checked [`Self::has_room_for_peer`].
+    /// Posts a peer message of size `bytes`. The caller must have checked [`Self::has_room_for_peer`].
     pub fn post_peer(&self, from: u64, message: PeerMessage, bytes: usize) {
         self.with(|state| {
             state.peer_bytes += bytes;
@@ -143,8 +146,8 @@ impl Mailbox {
         let found = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
         std::mem::swap(&mut state.inputs, &mut turn.inputs);
         std::mem::swap(&mut state.commands, &mut turn.commands);
-        // Append instead of swapping, because `turn` may already hold ids. `take` calls this method repeatedly with the
-        // same `turn` until it finds work, and these ids do not count as work.
+        // Append instead of swapping, because `turn.given_up` may already hold ids. Those ids alone do not end the wait
+        // in `take`, which then calls this method again with the same `turn`.
         turn.given_up.append(&mut state.given_up);
         state.peer_bytes = 0;
         turn.is_stopped = state.is_stopped;

@@ -34,8 +34,8 @@ pub(crate) const READS_MAX: usize = 524_288;
 /// is shrunk, to free its memory.
 const KEPT_CAPACITY_MAX: usize = 4096;
 
-/// A cheap multiplicative (Fibonacci) hasher for command ids and tickets. These keys come from counters, not from
-/// clients, so the hash needs no protection against deliberate collisions.
+/// A cheap multiplicative (Fibonacci) hasher for the ids of commands, read-index requests and lease requests. These ids
+/// come from counters, not from clients, so the hash needs no protection against deliberate collisions.
 #[derive(Default)]
 pub(crate) struct CountingHasher(u64);
 
@@ -143,8 +143,8 @@ struct LeaseWaiter {
 
 #[derive(Default)]
 struct Reads {
-    /// The ticket of the group that new reads may still join. A group closes when the node thread starts to process the
-    /// group's read-index request.
+    /// The key in `groups` of the group that new reads may still join. The reads of a group share one read-index
+    /// request, so a read may join only until the node thread starts to process that request.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
@@ -344,7 +344,8 @@ impl Waiting {
         }
     }
 
-    /// Queues `answer` for delivery to all reads that wait on one of `tickets`. Several reads can share a ticket.
+    /// Queues `answer` for delivery to all reads that wait for the given read-index requests. Each ticket is the id of
+    /// one request, which several reads can share.
     pub fn answer_reads(&self, tickets: &[u64], answer: ReadAnswer) {
         let mut ready = Vec::new();
         {
@@ -356,7 +357,7 @@ impl Waiting {
         self.hand_over(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
     }
 
-    /// Registers a lease renewal or TTL query. Returns its ticket and the receiver for the reply.
+    /// Registers a lease renewal or TTL query. Returns its ticket (a request id) and the receiver for the reply.
     pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
         let mut reads = self.reads.lock();
@@ -366,7 +367,8 @@ impl Waiting {
         Ok((ticket, receiver))
     }
 
-    /// Queues the replies to lease requests, which are identified by their tickets.
+    /// Queues the replies to lease requests for delivery. Each reply comes with the request id (ticket) that
+    /// [`Self::enter_lease`] returned.
     pub fn answer_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseAnswer)>) {
         let mut reads = self.reads.lock();
         let deliver = |(ticket, answer)| Some(Delivery::Lease(reads.leases.remove(&ticket)?.answer, answer));
@@ -442,7 +444,7 @@ impl Waiting {
 }
 
 impl Reads {
-    /// Returns the number of waiting reads and lease requests, which share one bound.
+    /// Returns the number of waiting reads and lease requests. [`READS_MAX`] limits this sum.
     fn waiting(&self) -> usize {
         self.grouped + self.leases.len()
     }
@@ -456,7 +458,7 @@ impl Reads {
         self.last_ticket
     }
 
-    /// Removes the group of `ticket`, and appends its callers to `into`.
+    /// Removes the reads that share the read-index request with the id `ticket`, and appends their callers to `into`.
     fn take_group(&mut self, ticket: u64, into: &mut Vec<Awaiting<ReadAnswer>>) {
         if self.open == Some(ticket) {
             self.open = None;

@@ -1,7 +1,7 @@
-//! Round-robin fair queueing of large work between the connections of a client thread.
+//! Round-robin fair queueing of expensive work between the connections of a client thread.
 //!
 //! A client thread runs its tasks in the order in which they became ready. If thousands of range requests are ready
-//! together, and each builds its reply at once, later calls wait for seconds. So large work runs in rounds. A round
+//! together, and each builds its reply at once, later calls wait for seconds. So expensive work runs in rounds. A round
 //! ends as soon as its work adds up to `ROUND_BYTES`. All other ready tasks run before the next round starts.
 //!
 //! Work is measured in reply bytes. Other work, such as decompressing or decoding a request, is converted to that unit:
@@ -22,23 +22,24 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use tokio::sync::oneshot;
 
-/// The amount of work in one round, in reply bytes. This much work takes less than a millisecond. Smaller rounds would
-/// reduce throughput: the thread polls its sockets after each round, so connections would read and write in smaller
-/// batches.
+/// The size of one round: how much expensive work a thread does before it lets its other tasks run. Work is measured in
+/// bytes of replies. This much work takes less than a millisecond. Smaller rounds would reduce throughput: the thread
+/// polls its sockets after each round, so connections would read and write in smaller batches.
 const ROUND_BYTES: u64 = 1 << 20;
 
-/// The amount of work in one round while one connection floods the member and another has a light load. A call on the
-/// lightly loaded connection then waits only about as long as it takes to build one piece of a long reply.
+/// Replaces `ROUND_BYTES` while one connection floods the member and another has a light load. A call on the lightly
+/// loaded connection then waits only about as long as it takes to build one piece of a long reply (see [`next_piece`]).
 const CROWDED_ROUND_BYTES: u64 = 32 << 10;
 
-/// Work of at least this many reply bytes counts as large. Smaller work costs less than the fixed overhead of a call.
+/// Work counts as expensive, and goes through the fair scheduler ([`next`]), if it takes at least as long as building a
+/// reply of this size. Smaller work costs less than the fixed overhead of a call.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 thread_local! {
     static TURNS: Arc<Turns> = Arc::default();
 }
 
-/// Returns whether this thread has used up a round's budget of work, so that callers of [`next`] have to wait.
+/// Returns whether this thread has used up its budget for expensive work, so that callers of [`next`] have to wait.
 pub fn are_taken() -> bool {
     TURNS.with(|turns| turns.are_taken())
 }
@@ -49,13 +50,15 @@ pub fn next(connection: u32) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next(connection))
 }
 
-/// Like [`next`], but for building one piece of a long reply. Set `is_begun` if earlier pieces are already built. The
-/// caller then goes to the front of its connection's queue, because the client cannot use a half-built reply.
+/// Like [`next`], but for a long reply that is built in several pieces. Set `is_begun` for each piece after the first.
+/// The caller then goes ahead of the other waiting callers of its connection, because its half-built reply occupies
+/// memory and is of no use to the client yet.
 pub fn next_piece(connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next_in_line(connection, is_begun))
 }
 
-/// Counts work that was done on this thread.
+/// Charges finished work to this thread's budget for expensive work. `bytes` is the size of the reply that was built,
+/// or of a reply that would take equally long to build.
 pub fn made(bytes: u64) {
     TURNS.with(|turns| turns.made(bytes));
 }
@@ -73,7 +76,7 @@ struct Lines {
     /// The queues of waiting callers, by connection number. Empty queues are removed. The queues need no size limit,
     /// because [`crate::load`] limits the number of calls in progress.
     waiting: BTreeMap<u32, VecDeque<oneshot::Sender<()>>>,
-    /// The connection that had the last turn.
+    /// The connection whose caller the scheduler admitted last. The round-robin order continues after it.
     last: u32,
     /// Whether the scheduler task is running.
     is_served: bool,
@@ -137,14 +140,16 @@ impl Turns {
         turn
     }
 
-    /// Runs the scheduler task, which admits callers round by round until all queues are empty.
+    /// Runs the scheduler task until all queues are empty. It admits waiting callers until their work fills one round
+    /// (see `is_whole_round`), lets the thread's other tasks run, and repeats.
     async fn serve(self: Arc<Self>) {
         loop {
             // Let all ready tasks run first, including those that new data on the sockets wakes.
             tokio::task::yield_now().await;
             if floods::is_crowded() {
-                // Yield again, so that a newly arrived call does not wait for another round. Such a call passes through
-                // several tasks, each of which wakes the next. One yield lets only the first task run.
+                // One connection floods the member while another has a light load. Yield again, so that a newly arrived
+                // call runs before the next round of expensive work. Such a call passes through several tasks, each of
+                // which wakes the next, and a single yield would run only the first of them.
                 tokio::task::yield_now().await;
             }
 

@@ -44,18 +44,18 @@ const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
 const RETIRED_BYTES: u64 = 256 << 20;
 /// Lower limit for `--snapshot-count`. Other triggers can still cause a checkpoint after fewer entries.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
-/// Idle time after which the apply thread checks whether the store has anything to compact.
+/// Idle time after which the apply thread checks whether the store has background work, such as compaction.
 const QUIET: Duration = Duration::from_millis(20);
-/// The memory of compacted versions is returned to the operating system in portions, with this pause between them.
-/// Returning it all at once would delay every call in a virtual machine: the guest kernel reports freed memory to the
-/// host, and blocks for about a millisecond per megabyte while it does so.
+/// The memory of compacted versions is returned to the operating system in portions, with this pause between them. In a
+/// virtual machine, returning it all at once would delay every call: the guest kernel reports freed memory to the host,
+/// and blocks for about a millisecond per megabyte while it does so.
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(100);
 /// After a compaction, memory is returned to the operating system in portions of at least this size.
 const GIVE_BACK_BYTES_MIN: usize = 512 << 10;
 /// After a compaction, memory is returned to the operating system in portions. Each portion is the remaining amount
 /// divided by this number, but at least `GIVE_BACK_BYTES_MIN`. So a large amount is returned faster.
 const GIVE_BACK_PIECES: usize = 1_800;
-/// While a long run of entries is applied, replies are sent whenever this many have accumulated.
+/// While many entries are applied in a row, the replies to their callers are sent whenever this many have accumulated.
 const ANSWERS_MAX: usize = 512;
 
 /// The state of the apply thread.
@@ -84,11 +84,12 @@ pub(crate) struct ApplyThread {
     pub compaction: Option<CompactionRun>,
     /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
-    /// Whether the disk was too full to rewrite files at the last check. This prevents repeating the warning about it.
+    /// Whether, at the last check, the disk was too full to rewrite the store's files after a compaction. The warning
+    /// about a full disk is logged only when this changes to true.
     pub lacks_room: bool,
-    /// Paces the steps of compaction.
+    /// Paces the steps of the store's background work, such as compaction.
     pub pace: Pace,
-    /// Earliest time at which the next piece of memory is returned to the system.
+    /// Earliest time at which the next portion of the memory of compacted versions is returned to the operating system.
     pub give_back_next: Instant,
 }
 
@@ -99,7 +100,7 @@ pub(crate) struct CompactionRun {
     versions_before: u64,
 }
 
-/// Whether the store has compaction work left.
+/// Whether the store has background work left, such as compaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Upkeep {
     Nothing,
@@ -117,7 +118,7 @@ impl ApplyThread {
         loop {
             self.give_back();
 
-            // Wait for a task. If none arrives in time, do a step of compaction instead.
+            // Wait for a task. If none arrives in time, do a step of background work, such as compaction, instead.
             let task = match (self.apply_loop.next_postponed(), self.wakes_at(upkeep)) {
                 (Some(task), _) => Ok(task),
                 (None, None) => self.tasks.recv(),
@@ -163,8 +164,8 @@ impl ApplyThread {
                 }
             }
 
-            // The task may have created compaction work. If a step of compaction is overdue, run it even though more
-            // tasks may be waiting. Otherwise a steady load would starve compaction.
+            // The task may have created background work, such as compaction. If a step of that work is overdue, run it
+            // even though more tasks may be waiting. Otherwise a steady load would starve the background work.
             if upkeep == Upkeep::Nothing {
                 upkeep = Upkeep::Unknown;
             }
@@ -208,7 +209,7 @@ impl ApplyThread {
         }
     }
 
-    /// Runs one step of compaction, and returns whether more work is left.
+    /// Runs one step of the store's background work, such as compaction, and returns whether more work is left.
     fn maintain(&mut self) -> Upkeep {
         if !self.apply_loop.is_at_rest() {
             return Upkeep::Nothing;
@@ -240,8 +241,9 @@ impl ApplyThread {
             self.report_rewritten();
         }
 
-        // Obsolete files can be deleted only after a checkpoint. Normally that checkpoint waits until compaction is
-        // finished, because further steps would soon need another one. It starts earlier if it frees much space.
+        // Compaction leaves obsolete files, which can be deleted only after a checkpoint. Normally, start that
+        // checkpoint when no background work is left, so that one checkpoint covers all these files. Start it earlier
+        // if the files already take much space.
         let store = &self.apply_loop.store;
         let is_due =
             if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.retired_bytes() > RETIRED_BYTES };
@@ -252,8 +254,9 @@ impl ApplyThread {
         upkeep
     }
 
-    /// Replies to the callers that wait for a defragmentation, and tells them whether all dead space was freed. Logs a
-    /// warning if the disk is too full for that. Does nothing while the disk is only temporarily short of space.
+    /// Replies to the callers that wait for a defragmentation, and tells them whether the disk had room to rewrite all
+    /// files that needed it. Logs a warning if the disk is too full. Does nothing if the disk is full only until an
+    /// earlier rewrite has freed its space.
     fn report_rewritten(&mut self) {
         let lacks_room = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
@@ -288,7 +291,7 @@ impl ApplyThread {
         self.begin_compression();
     }
 
-    /// Logs the running compaction and records its metrics, if it has finished.
+    /// If the running compaction has finished, logs it and records its metrics.
     fn report_compacted(&mut self) {
         let reader = self.apply_loop.store.reader();
         let revision = reader.pruned_revision();
@@ -313,8 +316,8 @@ impl ApplyThread {
         );
     }
 
-    /// Applies the queued entries until none is left or the store cannot continue. Then starts a checkpoint if one is
-    /// due.
+    /// Applies the queued entries until none is left or the store cannot continue, for example because an entry needs a
+    /// broken record. Then starts a checkpoint if one is due.
     fn apply(&mut self) {
         let mut leases: Vec<LeaseChange> = Vec::new();
         let mut answers: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
@@ -340,8 +343,8 @@ impl ApplyThread {
                     "feature-level" = level.0,
                     "raised the cluster's feature level: older releases cannot take part"
                 );
-                // Write a checkpoint soon. An older release must refuse to open this data folder, but it sees the new
-                // level only after a checkpoint has recorded it.
+                // Write a checkpoint soon. From now on, an older release must refuse to open this data folder. It can
+                // do so only if it finds the new feature level in a checkpoint.
                 self.is_checkpoint_wanted = true;
             }
             if outcome.members_changed {
@@ -419,8 +422,9 @@ impl ApplyThread {
     /// Updates the peer connections to match the member table. If the previous table is given in `before`, also logs
     /// the differences.
     ///
-    /// This method does not stop a member that finds itself removed. Such a member keeps running at least until a peer
-    /// confirms the removal (see `peer`), which proves that the peer has applied the removal too.
+    /// If this member itself was removed from the cluster, this method does not stop it, because the other members may
+    /// still need it for a quorum. It keeps running at least until a peer confirms the removal (see `peer`), which
+    /// proves that the peer has applied the removal too.
     fn follow_members(&self, before: Option<&[Member]>) {
         let reader = self.apply_loop.store.reader();
         let members = reader.members();

@@ -23,7 +23,7 @@ const SYNC_EXPECTED_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum DiskTask {
     /// Append to the log and sync it.
     Persist(Persist),
-    /// Allow the log up to an index to be recycled.
+    /// Allow the log files that hold no entry after `up_to` to be reused or deleted.
     Truncate {
         /// Index of the last entry that is not needed.
         up_to: u64,
@@ -82,7 +82,7 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbo
             mailbox.post(Input::Persisted { number });
         }
 
-        // Tell the log which files a backup needs before truncating it, so that the truncation keeps those files.
+        // Before truncating the log, tell it which entries a backup still needs, so that it keeps their files.
         if let Some((from, bytes_max)) = hold {
             or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }

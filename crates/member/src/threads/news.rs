@@ -10,8 +10,8 @@ use std::time::Instant;
 impl ApplyThread {
     fn notify_node(&mut self, input: Input) {
         match input {
-            // This input is frequent, because changes to the keys of etcd's v2 API produce it. It is not urgent, so it
-            // need not wake the node.
+            // This input advances the clock that decides when keys of etcd's v2 API expire. It is frequent, because
+            // changes to v2 keys carry a timestamp. It is not urgent, so it need not wake the node.
             Input::V2Time(time_ns) => {
                 self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);

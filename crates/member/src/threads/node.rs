@@ -1,5 +1,5 @@
 //! The node thread runs the event loop of consensus. In each iteration, called a turn, it passes its inputs to the
-//! node, and then carries out the node's effects in order.
+//! node. It then carries out, in order, the actions that the node requests (its effects), such as sending a message.
 //!
 //! The thread waits only for its mailbox and for the next tick. So a member keeps responding to its peers even if its
 //! disk thread or apply thread hangs. The node itself limits the work that it queues for those two threads.
@@ -58,9 +58,9 @@ impl NodeThread {
         let mut next_tick = Instant::now() + self.tick;
         // Id of the leader if that is another member, or else 0.
         let mut leader = 0;
-        // Whether the previous iteration received a message from the leader. If so, the thread postpones its next tick
-        // until the leader's next message wakes it, but by at most `LED_TICKS`. An idle follower then wakes once per
-        // tick, not twice.
+        // Whether the previous iteration received a message from the leader. If so, the thread sleeps past its next
+        // tick, by at most `LED_TICKS` ticks, and handles that tick when the leader's next message wakes it. So an idle
+        // follower wakes only for each heartbeat, and not also for each tick.
         let mut heard_leader = false;
 
         loop {
@@ -121,8 +121,8 @@ impl NodeThread {
                 self.mailbox.set_awaits_applied(awaits_applied);
             }
 
-            // Discard a received snapshot that Raft has not accepted. Raft decides at once, so it will not ask for the
-            // snapshot later.
+            // Discard a received snapshot that Raft has not accepted. Raft accepts a snapshot in the iteration in which
+            // it arrives, or never.
             if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
                 self.snapshots.discard_arrived();
             }

@@ -9,15 +9,15 @@
 
 use std::time::{Duration, Instant};
 
-/// Target duration of a step.
+/// Target duration of one step of background work.
 const STEP: Duration = Duration::from_micros(250);
-/// Minimum number of bytes that a step works on.
+/// Lower limit for the size of one step of background work, in bytes to process.
 const STEP_BYTES_MIN: usize = 8 << 10;
-/// Maximum number of bytes that a step works on.
+/// Upper limit for the size of one step of background work, in bytes to process.
 const STEP_BYTES_MAX: usize = 512 << 10;
-/// Longest time by which a continuous stream of callers may delay a step that is due.
+/// Longest time by which a step of background work is postponed because callers keep arriving.
 const OVERDUE_MAX: Duration = Duration::from_millis(2);
-/// After this long without a caller, steps follow each other without a rest.
+/// If no caller was served for this long, the steps of background work run without pauses between them.
 const SILENCE: Duration = Duration::from_millis(50);
 
 /// The start time and the size of the next step of background work.
@@ -33,12 +33,12 @@ impl Pace {
         Self { step_bytes: STEP_BYTES_MIN, next: now, called: None }
     }
 
-    /// Returns how many bytes the next step may work on.
+    /// Returns how many bytes the next step of background work may process.
     pub(crate) fn step_bytes(&self) -> usize {
         self.step_bytes
     }
 
-    /// Returns when the next step may start, provided that no caller waits.
+    /// Returns when the next step of background work may start, provided that no caller waits.
     pub(crate) fn next(&self) -> Instant {
         self.next
     }
@@ -48,7 +48,7 @@ impl Pace {
         self.called = Some(now);
     }
 
-    /// Returns whether the next step must run even though callers wait.
+    /// Returns whether the next step of background work is so late that it must run even though callers wait.
     pub(crate) fn is_overdue(&self, now: Instant) -> bool {
         now >= self.next + OVERDUE_MAX
     }
@@ -58,9 +58,10 @@ impl Pace {
         self.next = now;
     }
 
-    /// Records a finished step, and adjusts the step size so that steps take about `STEP`. While callers are active,
-    /// the next step starts only after a rest as long as this step took. So the work slows down on a busy machine: a
-    /// step that other threads preempt takes longer, and is followed by a longer rest.
+    /// Records a finished step of background work, and adjusts the step size so that a step takes about `STEP`.
+    ///
+    /// While callers are active, each step is followed by a pause as long as the step itself. So the work slows down on
+    /// a busy machine: if other threads preempt a step, both the step and its pause take longer.
     pub(crate) fn stepped(&mut self, began: Instant, now: Instant) {
         let took = now - began;
         if took > 2 * STEP {

@@ -158,8 +158,8 @@ impl Body for ReplyBody {
     }
 }
 
-/// A future that produces a response. It is boxed so that each kind of request allocates only the size of its own
-/// future. The future of the JSON gateway is large.
+/// A future that produces a response. It is boxed so that each request allocates only the size of its own future.
+/// Without the box, every request would need as much memory as the large future of the JSON gateway.
 pub type Answering = Pin<Box<dyn Future<Output = Response<ReplyBody>> + Send>>;
 
 pub const GRPC_CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");

@@ -10,7 +10,7 @@ pub struct MessageBounds {
     /// Number of bytes of the current message's frame header that were consumed so far.
     head_bytes: u8,
     /// Number of bytes of the current message that are still to come. While the frame header is incomplete, this field
-    /// accumulates the header's length field instead.
+    /// instead collects the header's bytes, to assemble the message's length from them.
     left: u32,
 }
 
@@ -25,7 +25,8 @@ impl MessageBounds {
         self.head_bytes > 0
     }
 
-    /// Consumes the next piece. Returns how many messages end in it, or an error if a message is too long.
+    /// Consumes the next bytes of the stream. Returns how many messages end in them, or an error if a message is too
+    /// long.
     pub fn check(&mut self, mut bytes: &[u8]) -> Result<u64, Status> {
         let mut messages = 0;
         loop {

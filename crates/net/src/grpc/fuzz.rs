@@ -48,8 +48,8 @@ fn what_the_scanner_lets_through_can_be_decoded_safely() {
             let operation = [0x0a, 0x12, 0x1a, 0x22][mutator.random.below(4) as usize];
             within(0x12, &within(operation, &mutator.mutate(&[0x0a, 1, b'k', 0x12, 2, b'v', b'w', 0x18, 9], other)))
         };
-        // Nest the damaged bytes in transactions with correct length prefixes. If the prefixes were damaged too, the
-        // check would reject nearly every input at the outermost level.
+        // Nest the damaged bytes in transactions with correct length prefixes. If the prefixes were damaged too,
+        // `check` would reject nearly every input at the outermost level.
         for _ in 0..mutator.random.below(12) {
             let branch = if mutator.random.one_in(2) { 0x12 } else { 0x1a };
             bytes = within(branch, &within(0x22, &bytes));

@@ -24,7 +24,7 @@ pub const FRAME_HEAD_BYTES: usize = 5;
 /// Cost of decompressing a byte, relative to the cost of producing a byte of a reply.
 const INFLATE_FACTOR: u64 = 2;
 
-/// Resolves when the connection may do large work on this thread. See [`turns`].
+/// A future that resolves when the fair scheduler in [`turns`] lets the connection do expensive work.
 type Turn = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
 
 /// A compressed message that waits until the fair scheduler in [`turns`] allows it to be decompressed.
@@ -45,15 +45,15 @@ pub struct MessageReader<B> {
     may_be_packed: bool,
     /// Received bytes that are not consumed yet. Empty while a message is being assembled in `partial`.
     buffered: Bytes,
-    /// Buffer for a message that arrives in pieces. It is boxed because most messages arrive whole. It never holds more
-    /// than the announced length plus the piece that completes the message.
+    /// Buffer for a message that arrives in pieces. Most messages arrive whole, so the buffer is boxed to keep the
+    /// reader small. It never holds more than the length in the frame header plus the piece that completes the message.
     partial: Option<Box<BytesMut>>,
     /// The connection that is charged for the memory of the messages.
     connection: Option<Opened>,
     arriving: Option<Arriving>,
-    /// The next message, if it is compressed and [`turns`] has not yet allowed its decompression.
+    /// The next message, if it is compressed and waits for the fair scheduler in [`turns`] to allow its decompression.
     packed: Option<Box<Packed>>,
-    /// Whether the bytes in `buffered` are already charged to the connection.
+    /// Whether the bytes in `buffered` already count against the connection's share of the memory for requests.
     is_rest_kept: bool,
     is_unary: bool,
     ended: bool,
@@ -119,8 +119,9 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
                 return Poll::Ready(broken_off);
             }
 
-            // Read more of the body. If no data is ready, an incomplete message counts against the memory limit while
-            // the reader waits, and it fails if the rest does not arrive in time.
+            // Read more of the body. If no data is ready, the reader has to wait. During that wait, an incomplete
+            // message counts against the memory limit for requests. The request fails if the rest does not arrive in
+            // time.
             let Some(body) = &mut self.body else {
                 return Poll::Ready(None);
             };
@@ -212,7 +213,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             return true;
         }
 
-        // Allocate at most twice the bytes that have arrived, so that an announced length alone takes no memory.
+        // Allocate at most twice the bytes that have arrived. So a client cannot make the server allocate much memory
+        // just by sending a frame header with a large length.
         let whole = announced(held).unwrap_or(0).min(self.message_bytes_max as usize) + FRAME_HEAD_BYTES;
         let bytes = bytes.max(whole.min(2 * bytes));
         if let Some(connection) = &self.connection
@@ -240,8 +242,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             ));
         }
         if self.buffered.len() < FRAME_HEAD_BYTES + length {
-            // Like gRPC-Go, check the flag only when the whole message is there. A truncated message is then reported
-            // as truncated, even if its flag is invalid.
+            // The message is incomplete. Like gRPC-Go, check the header's compression flag only when the whole message
+            // is there. So a truncated message is reported as truncated, even if its flag is invalid.
             return Ok(None);
         }
 
@@ -265,8 +267,8 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
         };
 
-        // Count the message against the memory limit for requests. Also count the bytes that follow it, because they
-        // stay buffered for as long as the client leaves its replies unread.
+        // Count the message against the memory limit for requests. Also count the received bytes after it, because they
+        // may stay buffered for long: the server takes no further messages while the client leaves its replies unread.
         let message = connection.keep_request(message).ok_or(NO_ROOM)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();

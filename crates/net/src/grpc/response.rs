@@ -131,8 +131,8 @@ impl Messages {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         match poll_fn(|cx| self.poll_message(cx)).await {
             Some(Ok(message)) => Ok(Some(message)),
-            // Prefer the call's own error, such as a lost connection. It names the cause, while the reader only sees
-            // that a message is truncated.
+            // Prefer the call's own error, such as a lost connection, because it names the cause. The error of
+            // `self.reader` would only say that a message is truncated.
             Some(Err(status)) => match self.outcome.lock().take() {
                 Some(Err(reason)) => Err(reason),
                 _ => Err(status),

@@ -16,8 +16,8 @@ use tokio::time::Sleep;
 /// How long a request may take to arrive completely, counted from when its first piece is buffered.
 pub const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A JSON request or a v2 API form of up to this size does not count against the memory limit. The total memory of such
-/// requests is still bounded, because the number of calls in progress is limited.
+/// A JSON request or a form-encoded v2 request of up to this size does not count against the memory limit. The total
+/// memory of such requests is still bounded, because the number of calls in progress is limited.
 const SMALL_BYTES: usize = 1 << 10;
 
 /// The status for a request that is refused because requests already hold too much memory.
@@ -37,8 +37,8 @@ struct Begun {
 }
 
 impl Arriving {
-    /// Grows the request's permit to a total of `bytes`, and returns whether there was room. The first call creates the
-    /// permit in `this` and starts the timeout.
+    /// Reserves a total of `bytes` of memory for a partly received request. Returns false if that would exceed the
+    /// memory limit for requests. If `this` is `None`, it is filled with a new permit, and `ARRIVAL_TIMEOUT` starts.
     pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         if let Some(Self(begun)) = this {
             return begun.held.grow_to(bytes);
@@ -50,8 +50,8 @@ impl Arriving {
         this.is_some()
     }
 
-    /// Like [`Self::hold`], but for a JSON request or a v2 API form. Up to `SMALL_BYTES`, it succeeds without taking a
-    /// memory permit.
+    /// Like [`Self::hold`], but for a JSON request or a form-encoded v2 request. If `bytes` is at most `SMALL_BYTES`,
+    /// this function succeeds without reserving memory.
     pub fn hold_text(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         bytes <= SMALL_BYTES || Self::hold(this, connection, bytes)
     }
