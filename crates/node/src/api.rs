@@ -270,12 +270,12 @@ pub enum Effect {
     /// These linearizable reads may run now: their read index is confirmed, and the store has applied the log up to
     /// that index.
     ReadReady {
-        /// The callers' tickets.
+        /// The numbers that identify the reads, from [`Input::Read`].
         tickets: Vec<u64>,
     },
     /// These linearizable reads failed, because no read index could be confirmed for them.
     ReadFailed {
-        /// The callers' tickets.
+        /// The numbers that identify the reads, from [`Input::Read`].
         tickets: Vec<u64>,
         /// Why the reads failed.
         reason: Refusal,
@@ -284,7 +284,7 @@ pub enum Effect {
     LeaseReplies(Vec<LeaseReply>),
     /// These lease requests failed. A renewal among them may still have taken effect.
     LeasesRefused {
-        /// The callers' tickets.
+        /// The numbers that identify the requests, from [`Input::AskLeases`].
         tickets: Vec<u64>,
         /// Why the requests failed.
         reason: Refusal,

@@ -32,7 +32,8 @@ use waiting_entries::WaitingEntries;
 /// little memory, because their entries share buffers with the in-memory Raft log.
 const POSTPONED_MAX: usize = 100_000;
 
-/// A unit of work on the store. `W` is the type of the work that the driver defines itself.
+/// A unit of work on the store. `W` is the type of any extra work that the loop's user (the apply thread or the
+/// simulator) defines. The loop only decides when such work runs.
 #[derive(Debug)]
 pub enum Task<W> {
     /// Apply committed entries, in order.
@@ -58,9 +59,11 @@ pub enum Task<W> {
     /// The broken records cannot be repaired one by one: no other member has them, or there are too many. The whole
     /// store must be replaced.
     RecordsLost,
-    /// Work that the driver defines. It runs after all earlier tasks, and is dropped if the store is in quarantine.
+    /// Extra work that the apply thread or the simulator defines, such as a defragmentation. It runs after all earlier
+    /// tasks, and is dropped if the store is in quarantine.
     InTurn(W),
-    /// Work that the driver defines. It runs at once, even if the loop is stalled or the store is in quarantine.
+    /// Extra work that the apply thread or the simulator defines, such as a shutdown. It runs at once, even if an entry
+    /// waits for the repair of a broken record or the store is in quarantine.
     AtOnce(W),
 }
 
@@ -90,7 +93,7 @@ pub enum Step<W> {
     BuildSnapshot,
     /// Install the snapshot that arrived, and call [`ApplyLoop::installed`].
     Install(SnapshotPoint),
-    /// Run work that the driver defined itself.
+    /// Run the work from a [`Task::InTurn`] or a [`Task::AtOnce`].
     Own(W),
 }
 
@@ -150,8 +153,8 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. While [`Self::is_at_rest`] is false, the store may be damaged or hold a partly applied entry. The
-    /// driver must then change the store only to carry out a [`Step`].
+    /// The store. While [`Self::is_at_rest`] is false, the store may be damaged or hold a partly applied entry. Code
+    /// outside the loop must then change the store only to carry out a [`Step`].
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.
@@ -167,7 +170,7 @@ pub struct ApplyLoop<W> {
     /// Whether the store was reported to the node as broken but stays in use. That happens if the cluster has no other
     /// member that could supply a replacement.
     is_broken_in_use: bool,
-    /// Tasks that arrived while `is_stalled` was set, and have not run yet.
+    /// Tasks that arrived while an entry waited for the repair of a broken record, and that have not run yet.
     postponed: VecDeque<Task<W>>,
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
     /// quarantine.
@@ -203,7 +206,8 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Returns whether the store may be compacted and checkpointed. That is not allowed while the store is in
-    /// quarantine, while an entry is partly applied, or while [`Self::conclude`] has yet to act on a problem.
+    /// quarantine, or while an entry is partly applied. It is also not allowed after [`Self::apply`] has found that the
+    /// store cannot be trusted, until [`Self::conclude`] has acted on that.
     pub fn is_at_rest(&self) -> bool {
         !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
     }
@@ -379,8 +383,8 @@ impl<W> ApplyLoop<W> {
             return self.quarantine(reason);
         }
 
-        // This damage cannot be repaired. But in other damaged files, all records that the store needs may still be
-        // readable. `renew` makes compaction move those records to new files.
+        // The damage that was just reported cannot be repaired. But the store may have other damaged files whose live
+        // records are all readable. `renew` makes compaction move those records to new files.
         self.store.renew();
         if !std::mem::replace(&mut self.is_broken_in_use, true) {
             self.news.push(News::BrokenAlone(reason));

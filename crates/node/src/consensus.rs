@@ -67,18 +67,19 @@ pub(crate) struct ConsensusStart {
 /// One batch of work that Raft asks the node to do. The `raft` crate calls it a `Ready`.
 #[derive(Default)]
 pub(crate) struct Round {
-    /// Raft's number for this round. The node passes it to [`Consensus::persisted`].
+    /// Raft's number for this batch of work. The node passes it to [`Consensus::persisted`] once the writes are
+    /// durable.
     pub(crate) number: u64,
     /// Messages that may be sent at once.
     pub(crate) messages: Vec<RaftMessage>,
-    /// Messages that may be sent only when this round and all earlier rounds are durable.
+    /// Messages that may be sent only when the log writes of this `Round` and of all earlier ones are durable.
     pub(crate) messages_persisted: Vec<RaftMessage>,
     /// The new hard state, if it changed.
     pub(crate) hard_state: Option<HardState>,
-    /// Whether the round's hard state and entries need an fsync before the round counts as persisted.
+    /// Whether `hard_state` and `entries` need an fsync before the node may report them to Raft as persisted.
     pub(crate) must_sync: bool,
     pub(crate) entries: Vec<LogEntry>,
-    /// A snapshot that the store must install before anything else in this round is written.
+    /// A snapshot that the store must install before `hard_state` and `entries` are written to the log.
     pub(crate) snapshot: Option<SnapshotPoint>,
     pub(crate) committed: Vec<CommittedEntry>,
     /// The read-index requests that have completed. Each pair holds the context (the bytes that identify the request)
@@ -333,7 +334,7 @@ impl Consensus {
         self.raw.report_snapshot(to, status);
     }
 
-    /// Records that the round `number` and all earlier rounds are durable.
+    /// Tells Raft that the log writes of the [`Round`] with this `number`, and of all earlier ones, are durable.
     pub(crate) fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
@@ -406,9 +407,9 @@ impl Consensus {
             if self.latest_ack.is_repeated_by(&message) {
                 continue;
             }
-            // Raft asks us to hold its "persisted messages" until this round's log write is durable. But heartbeat
-            // replies and read-index requests promise nothing about the disk, so we send those two kinds at once.
-            // Linearizable reads then do not wait for an fsync.
+            // Raft asks us to delay its "persisted messages" until the log write of this `Ready` is durable. But
+            // heartbeat replies and read-index requests promise nothing about the disk, so we send those two kinds at
+            // once. Linearizable reads then do not wait for an fsync.
             let is_immediate =
                 matches!(message.msg_type, MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex);
             message_from_raft(message, if is_immediate { &mut round.messages } else { &mut round.messages_persisted });

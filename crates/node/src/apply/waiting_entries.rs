@@ -16,8 +16,8 @@ pub(super) struct WaitingEntries {
     bytes: usize,
 }
 
-/// The error when the held entries exceed [`HELD_BYTES_MAX`] before a replacement store arrives. The process must then
-/// restart, and reads the entries again from its write-ahead log.
+/// The error when more than [`HELD_BYTES_MAX`] bytes of committed entries wait for a quarantined store to be replaced.
+/// The process must then restart. After the restart, it reads the entries again from its write-ahead log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TooMany;
 

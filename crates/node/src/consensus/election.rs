@@ -161,7 +161,8 @@ impl Consensus {
     /// Postpones this member's own campaign, so that `rival` has time to win. This member has just granted `rival` a
     /// pre-vote. `rival_log` is the term and the index of the rival's last entry.
     ///
-    /// If this member is asking for pre-votes too, it yields only to a rival with a lower id or a more up-to-date log.
+    /// If this member is asking for pre-votes too, it gives way only to a rival with a lower id or a more up-to-date
+    /// log. Otherwise two members that grant each other a pre-vote would both give up their campaigns.
     fn yield_to(&mut self, rival: u64, rival_log: (u64, u64)) {
         let raft = &mut self.raw.raft;
         let is_rival_first = rival < self.id || rival_log > (raft.raft_log.last_term(), raft.raft_log.last_index());

@@ -7,7 +7,7 @@
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeMap;
 
-/// Appends up to this size in bytes are never suppressed.
+/// An append message of up to this many bytes may be resent at any time. Only larger ones must wait between sends.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// The newest large append message that the leader sent to one follower. `term` and `index` identify it, so that a

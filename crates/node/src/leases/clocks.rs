@@ -43,7 +43,7 @@ struct Order {
     /// The newest sequence number that the leader has allocated in this term. Each deadline change and each reply to a
     /// lease request takes the next number.
     sequence: u64,
-    /// Lease ids by the sequence number of their newest change.
+    /// The id of each lease, keyed by the sequence number that the leader gave to the latest change of its deadline.
     by_sequence: BTreeMap<u64, i64>,
     /// The deadline and id of each lease, except for leases whose expiry has been proposed.
     by_deadline: BTreeSet<(u64, i64)>,
@@ -79,7 +79,8 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Updates the deadlines for a grant, renewal or end of a lease that the store has applied.
+    /// Updates a lease's deadline after the store has applied the lease's grant or renewal. Removes the deadline if the
+    /// lease has ended.
     pub(crate) fn change(&mut self, now_ms: u64, change: LeaseChange) {
         let (id, ttl_ms, renewals) = match change {
             LeaseChange::Granted { id, ttl_s, renewals } => (id, ttl_ms(ttl_s), renewals),
@@ -183,8 +184,8 @@ impl LeaseClocks {
         } else if self.by_id.get(&id).is_some_and(|clock| clock.renewals == renewals) {
             self.set_deadline(id, deadline_ms);
         } else {
-            // The leader's deadline may be outdated, because the local store has since renewed the lease, granted it
-            // again or ended it. So the deadline may extend the lease but must not shorten it.
+            // The leader sent this deadline for an older grant or renewal: the local store has since renewed the lease,
+            // granted it again or ended it. The deadline may therefore be outdated, so it must not shorten the lease.
             self.extend(now_ms, id, remaining_ms);
         }
     }
@@ -199,9 +200,9 @@ impl LeaseClocks {
     /// Returns as many deadlines as fit into one message, in ascending order of id from `first_id`. Also returns the id
     /// at which the next page begins, if there is one.
     pub(super) fn page(&self, now_ms: u64, first_id: i64) -> (Vec<LeaseDeadline>, Option<i64>) {
-        // A page merges the deadlines of applied leases (`by_id`) with those of grants and renewals that are not
-        // applied yet (`ahead`). Take one item more than a page holds from each map, to learn the first id of the next
-        // page.
+        // Merge the deadlines from two maps: `by_id` for the leases that the store has, and `ahead` for grants and
+        // renewals that it has not applied yet. From each map, take one item more than fits into the message. The first
+        // item that does not fit tells where the next message must begin.
         let take = ITEMS_PER_MESSAGE_MAX + 1;
         let applied = self.by_id.range(first_id..).take(take);
         let applied = applied.map(|(&id, clock)| (id, deadline(now_ms, id, clock.renewals, clock.deadline_ms)));
@@ -214,20 +215,20 @@ impl LeaseClocks {
         (merged.into_values().take(ITEMS_PER_MESSAGE_MAX).collect(), next_id)
     }
 
-    /// Starts to index the leases by deadline and by order of change, which only a leader needs. The indexes are kept
-    /// up to date until [`Self::end_order`].
+    /// Builds the two lookup tables that only a leader needs: the leases sorted by deadline, and the leases sorted by
+    /// when their deadline last changed. The tables are kept up to date until [`Self::end_order`].
     pub(super) fn begin_order(&mut self) {
         self.order = Some(Order::default());
         self.reorder();
     }
 
-    /// Drops the indexes by deadline and by order of change, which only a leader needs.
+    /// Drops the sorted tables of leases that [`Self::begin_order`] built. Only a leader needs them.
     pub(crate) fn end_order(&mut self) {
         self.order = None;
     }
 
-    /// Rebuilds the leader's indexes. Every lease gets a new sequence number, so all deadlines are sent to the
-    /// followers again.
+    /// On a leader, rebuilds the sorted tables of leases in `order`. Every deadline gets a new sequence number, which
+    /// marks it as changed. So the leader sends all deadlines to the followers again.
     fn reorder(&mut self) {
         let Some(order) = &mut self.order else { return };
         for clock in self.by_id.values_mut() {

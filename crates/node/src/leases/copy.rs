@@ -16,7 +16,8 @@ pub(crate) struct LeaseCopy {
     /// number has changed, it sends all deadlines again.
     name: u64,
     term: u64,
-    /// The sequence number up to which this follower has applied all of the leader's deadline changes.
+    /// The leader numbers its changes of lease deadlines in sequence. This follower has applied all changes up to this
+    /// number.
     received: u64,
     /// The value of `received` when this follower last had all of the leader's deadlines. If the leader needs several
     /// updates to send its changes, it sets the `more` flag on all but the last one. Only the last one advances this
@@ -29,14 +30,16 @@ pub(crate) struct LeaseCopy {
 }
 
 impl LeaseCopy {
-    /// Creates the empty copy of a starting process. `name` must be random.
+    /// Creates a member's lease replication state at start-up, before any leader has sent it deadlines. `name`
+    /// identifies this member's copy of the deadlines. It must be random, so that the leader notices a restart and
+    /// sends all deadlines again.
     pub(crate) fn new(now_ms: u64, name: u64) -> Self {
         Self { name, term: 0, received: 0, complete: 0, uninformed_since_ms: Some(now_ms) }
     }
 
-    /// Creates the copy of the deadlines for a member's first start after an import from etcd. Such a member has never
-    /// run, so it cannot have forgotten a renewal. Unlike a copy from [`Self::new`], this copy therefore does not make
-    /// a new leader extend all leases as a precaution.
+    /// Like [`Self::new`], but for a member's first start after an import from etcd. After a normal start, a member may
+    /// have forgotten renewals, so a new leader extends all leases as a precaution. An imported member has never run
+    /// and has forgotten nothing, so it does not cause that extension.
     pub(crate) fn first(name: u64) -> Self {
         Self { uninformed_since_ms: None, ..Self::new(0, name) }
     }
@@ -47,21 +50,22 @@ impl LeaseCopy {
         self.name
     }
 
-    /// Returns the term of the newest update that was accepted.
+    /// Returns the term of the leader that most recently sent lease deadlines to this follower, or 0 if none has.
     pub(crate) fn term(&self) -> u64 {
         self.term
     }
 
-    /// Makes the leader send all lease deadlines again, by giving this copy a new name. The leader sees that name in
-    /// the next heartbeat reply, and treats the copy as empty.
+    /// Makes the leader send all lease deadlines again. This works by changing `name`, the number that identifies this
+    /// follower's copy of the deadlines. The leader sees the new number in the next heartbeat reply, and assumes that
+    /// the follower has no deadlines.
     pub(crate) fn request_all(&mut self) {
         self.name = self.name.wrapping_add(1);
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Applies a deadline update from the current leader and returns the acknowledgement. An update that is out of
-    /// sequence is answered but not applied. Returns `None` if the update is not addressed to this copy's `name`, for
-    /// example because it was sent before this member restarted.
+    /// Applies lease deadlines that the current leader sent, and returns the acknowledgement. An update that arrives
+    /// out of order is answered but not applied. Returns `None` if the update carries a number other than `self.name`,
+    /// which happens, for example, if it was sent before this member restarted.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,
@@ -90,7 +94,8 @@ impl LeaseCopy {
         Some(LeaseUpdateAck { term, copy, attempt, received: self.received, complete: self.complete, gap })
     }
 
-    /// Returns the page of deadlines that a new leader requested.
+    /// Answers a new leader's request for this member's lease deadlines. The reply holds as many deadlines as fit into
+    /// one message, starting at the requested lease id.
     pub(crate) fn reply(&self, now_ms: u64, request: DeadlinesRequest, clocks: &LeaseClocks) -> DeadlinesReply {
         let DeadlinesRequest { term, first_id } = request;
         let (deadlines, next_id) = clocks.page(now_ms, first_id);

@@ -38,8 +38,8 @@ enum Phase {
     Serving,
 }
 
-/// A reply to a lease request. The leader numbers its deadline changes and replies in one sequence, and `sequence` is
-/// this reply's number. The reply is held back until a quorum has acknowledged that number.
+/// A reply to a lease request that is not sent yet. The leader numbers each deadline change and each reply from one
+/// counter, and `sequence` is this reply's number. The reply is sent once a quorum has acknowledged that number.
 #[derive(Debug)]
 struct Unconfirmed {
     sequence: u64,
@@ -67,13 +67,15 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client, in this
-    /// term or an earlier one. When the recovery ends, this field is set to the leader's newest sequence number. After
-    /// that, it is the number of the newest reply that a quorum has confirmed.
+    /// The leader numbers its deadline changes and its replies in one sequence. A follower that has reached the number
+    /// in this field has every renewal that was acknowledged to a client, in this term or an earlier one.
+    ///
+    /// When a new leader begins to serve leases, it sets this field to its newest number. After that, the field is the
+    /// number of the newest reply that a quorum has confirmed.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
-    /// The items of `changing` in log order.
+    /// The same unapplied grants and revocations as in `changing`, but in log order.
     changing_order: VecDeque<PendingChange>,
     /// The leases whose expiry is proposed but not applied.
     expiring: BTreeSet<i64>,
@@ -112,12 +114,14 @@ impl LeaseLeader {
         self.phase = Phase::Recovering(Recovery::new(own_id, asked));
     }
 
-    /// Returns the members whose deadlines have been collected, or `None` if no recovery is in progress.
+    /// While this new leader is collecting lease deadlines from a quorum, returns the members whose deadlines it
+    /// already has. Returns `None` at any other time.
     pub(crate) fn recovered_from(&self) -> Option<&[u64]> {
         if let Phase::Recovering(recovery) = &self.phase { Some(&recovery.done) } else { None }
     }
 
-    /// Merges a page of a voter's deadlines during the recovery.
+    /// Handles a voter's reply to this new leader's request for lease deadlines. For each lease, the later of the local
+    /// and the received deadline is kept.
     pub(crate) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if let Phase::Recovering(recovery) = &mut self.phase
             && reply.term == self.term
@@ -132,7 +136,7 @@ impl LeaseLeader {
         matches!(self.phase, Phase::Serving)
     }
 
-    /// Ends the recovery and starts to serve requests.
+    /// Starts to serve lease requests. Call it once this new leader has collected the lease deadlines of a quorum.
     pub(crate) fn begin_serving(&mut self, clocks: &mut LeaseClocks) {
         assert!(!self.is_serving(), "sequence numbers must not restart within a term");
         clocks.begin_order();
@@ -196,8 +200,9 @@ impl LeaseLeader {
         self.arrived.append(&mut self.blocked);
     }
 
-    /// Returns whether this leader waits for the store to apply more entries. It waits while a request is blocked, and
-    /// while its proposed `LeaseExpire` commands are not applied.
+    /// Returns whether this leader waits for the store to apply more entries. That is the case in two situations:
+    /// - A lease request waits for the store to apply a grant, revocation or expiry of its lease.
+    /// - The leader has proposed `LeaseExpire` commands that are not applied yet.
     pub(crate) fn awaits_applied(&self) -> bool {
         !self.blocked.is_empty() || !self.expiring.is_empty()
     }

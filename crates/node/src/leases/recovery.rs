@@ -28,7 +28,7 @@ impl Wanted {
 #[derive(Debug)]
 pub(super) struct Recovery {
     wanted: BTreeMap<u64, Wanted>,
-    /// The members whose deadlines have all been merged, including the leader.
+    /// The members whose lease deadlines the new leader has received in full. The list includes the leader itself.
     pub(super) done: Vec<u64>,
 }
 
@@ -39,7 +39,7 @@ impl Recovery {
         Self { wanted: other_voters.into_iter().map(|id| (id, Wanted::from(i64::MIN))).collect(), done: vec![own_id] }
     }
 
-    /// Returns the requests that are due at this tick, each with its receiver.
+    /// Returns the requests for lease deadlines that must be sent or repeated at this tick, each with its receiver.
     pub(super) fn requests(&mut self, term: u64, tick: u64) -> impl Iterator<Item = (u64, DeadlinesRequest)> {
         self.wanted.iter_mut().filter(move |(_, wanted)| wanted.ask_tick <= tick).map(move |(&to, wanted)| {
             wanted.ask_tick = tick + wanted.pause_ticks;
@@ -48,7 +48,8 @@ impl Recovery {
         })
     }
 
-    /// Merges a page of a voter's deadlines, if it is the page that was requested.
+    /// Takes one page of a voter's lease deadlines, and keeps the later deadline for each lease. Ignores a page other
+    /// than the one that the leader is waiting for.
     pub(super) fn take(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply, clocks: &mut LeaseClocks) {
         if self.wanted.get(&from).is_none_or(|wanted| wanted.first_id != reply.first_id) {
             return;
@@ -57,9 +58,9 @@ impl Recovery {
         for deadline in reply.deadlines {
             clocks.extend(now_ms, deadline.id, deadline.remaining_ms);
         }
-        // If `uninformed_ms` is set, the voter restarted that long ago and lost its in-memory deadlines, and no leader
-        // has sent it the full set since. It may have acknowledged a renewal of any lease just before the restart, so
-        // treat every lease as renewed at that moment.
+        // If `uninformed_ms` is set, the voter restarted that many ms ago, and no leader has sent it all deadlines
+        // since. Just before the restart, the voter may have acknowledged a renewal of any lease, which it has now
+        // forgotten. So treat every lease as renewed at the moment of the restart.
         if let Some(ago_ms) = reply.uninformed_ms {
             clocks.assume_renewed(now_ms, ago_ms);
         }

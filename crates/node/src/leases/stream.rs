@@ -14,8 +14,9 @@ const WINDOW: u64 = ITEMS_PER_MESSAGE_MAX as u64;
 /// follower has acknowledged them. Both positions are sequence numbers.
 #[derive(Debug, Default)]
 pub(super) struct Stream {
-    /// The name of the follower's copy of the deadlines: a random number that changes, for example, at a restart.
-    /// Updates and acknowledgements carry the name, so that messages for an earlier copy are ignored.
+    /// A random number that identifies the follower's copy of the lease deadlines. The follower changes it when it
+    /// needs all deadlines again, for example after a restart. Updates and acknowledgements carry the number, so that
+    /// messages from before the change are ignored.
     pub(super) copy: u64,
     /// Number of times that the leader has rewound this stream to resend lost updates. Each update carries this number,
     /// and its acknowledgement repeats it. Several acknowledgements may report the same loss. To rewind only once for
@@ -23,8 +24,9 @@ pub(super) struct Stream {
     attempt: u64,
     sent: u64,
     received: u64,
-    /// The highest sequence number at which the follower is known to have had all of the leader's deadlines. It lags
-    /// behind `received` while the follower has only part of a backlog that takes several updates to send.
+    /// The value of `received` when the follower last had all of the leader's deadlines. The leader may need several
+    /// messages to send its deadline changes. `received` then advances as the follower acknowledges each message, but
+    /// this field advances only with the last one.
     pub(super) complete: u64,
     /// Whether the follower is catching up on a backlog of changes. If so, the next update is sent as soon as possible.
     /// Otherwise changes gather until the next tick, unless a reply to a client waits for them.
@@ -68,8 +70,9 @@ impl Stream {
         Some(LeaseUpdate { term, copy: self.copy, attempt: self.attempt, after, through, more, deadlines })
     }
 
-    /// Records the follower's acknowledgement. If `ack` reports a gap, the stream goes back to the last change that the
-    /// follower received. `newest` is the leader's newest sequence number; an `ack` beyond that number is ignored.
+    /// Records the follower's acknowledgement. If `ack` reports a lost update, the leader will resend everything after
+    /// the last deadline change that the follower received. `newest` is the sequence number that the leader allocated
+    /// last. An `ack` beyond that number is ignored.
     pub(super) fn acknowledged(&mut self, ack: LeaseUpdateAck, newest: u64) {
         if ack.copy != self.copy || ack.received.max(ack.complete) > newest {
             return;
