@@ -358,7 +358,7 @@ impl Node {
     }
 
     /// Returns the error for a read or a lease request that timed out. If a leader is known, the error is
-    /// `LeaderChanged`, even if the leader is still the same and merely did not answer.
+    /// `LeaderChanged`, which stands both for a change of leader and for a leader that did not answer.
     fn timeout_reason(&self) -> Refusal {
         if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
     }
@@ -605,7 +605,7 @@ impl Node {
         }
     }
 
-    /// Handles the leader's report that this member acknowledged entries beyond the end of the leader's log.
+    /// Handles a message in which the leader says that this member acknowledged entries that the leader's log lacks.
     ///
     /// Reports a fault if this member has committed one of those entries. Raft guarantees that a leader has every
     /// committed entry, so this can happen only if some member's files were lost or replaced.

@@ -397,7 +397,8 @@ impl Proposals {
         Some(Waiting { command, bytes, since_ms, origin: Origin::Here })
     }
 
-    /// Resumes forwarding after a rejection. The node calls this on each tick and when the leader or the term changes.
+    /// Resumes the forwarding of commands, in case a rejection by the leader has paused it. The node calls this on each
+    /// tick, and when the leader or the term changes.
     pub(crate) fn release_forwards(&mut self) {
         self.forward_held = false;
     }
@@ -458,8 +459,8 @@ impl Proposals {
     /// Once an entry of a new term is committed, Raft will never commit the remaining entries of earlier terms. So the
     /// commands that are still pending from those terms return to the front of the queue for a retry.
     ///
-    /// Membership changes are not retried. The old leader may have refused the change, and its refusal may still
-    /// arrive. The caller could then be told that the change failed, although the retry succeeds.
+    /// Membership changes are not retried. The old leader may have refused a change, and its refusal may still be on
+    /// the way. The caller would then be told that the change failed, even if the retry succeeded.
     pub(crate) fn committed_entry(&mut self, index: u64, term: u64) {
         if self.written.front().is_some_and(|written| (written.index, written.term) == (index, term)) {
             self.written.pop_front();
@@ -470,9 +471,9 @@ impl Proposals {
         }
         self.committed_term = term;
 
-        // This is the first committed entry of a new term. Any batch of an earlier term that is still in `written` was
-        // therefore overwritten by another leader, so queue its commands again. `written` is sorted by term, so those
-        // batches are at its front.
+        // This is the first committed entry of a new term. `written` holds the uncommitted batches that this member
+        // appended as the leader. Those of earlier terms were overwritten by another leader, so queue their commands
+        // again. They are at the front, because `written` is sorted by term.
         let older = self.written.partition_point(|written| written.term < term);
         for written in self.written.drain(..older).rev() {
             for waiting in written.commands.into_iter().rev() {
@@ -546,7 +547,8 @@ impl Proposals {
             || !self.changes.is_empty()
     }
 
-    /// Removes the batches up to `index` from the backlog, after the store has applied them.
+    /// Records that the store has applied all entries up to `index`. Their batches leave the backlog of unapplied
+    /// batches.
     pub(crate) fn applied(&mut self, index: u64) {
         while let Some(&Unapplied { index: oldest, commands, bytes }) = self.backlog.front()
             && oldest <= index
@@ -582,7 +584,7 @@ fn rejections(leader: u64, foreign: Vec<Waiting>) -> Vec<(u64, ForwardRejected)>
         .collect()
 }
 
-/// Returns whether an encoded command is a digest check or a digest report.
+/// Returns whether an encoded command only requests or reports a hash by which the members compare their data.
 fn is_comparing(command: &[u8]) -> bool {
     let operation = Command::decode(command).ok().and_then(|command| command.operation);
     matches!(operation, Some(Operation::DigestCheck(_) | Operation::DigestReport(_)))

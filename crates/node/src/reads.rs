@@ -50,14 +50,14 @@ pub(crate) struct Reads {
     /// Reads that wait for the next read-index round to start.
     waiting: VecDeque<Ticket>,
     round: Option<Round>,
-    /// Tickets whose read index is known, in ascending order of that index.
+    /// Reads whose read index is known, in ascending order of that index.
     confirmed: VecDeque<Confirmed>,
     /// Total number of reads in `waiting`, `round` and `confirmed`.
     count: usize,
 }
 
 impl Reads {
-    /// Queues a read under its ticket `number`. Returns `false` if `max` reads are queued already.
+    /// Queues the read that `number` identifies. Returns `false` if `max` reads are queued already.
     pub(crate) fn add(&mut self, now_ms: u64, number: u64, max: usize) -> bool {
         if self.count >= max {
             return false;
@@ -125,7 +125,7 @@ impl Reads {
         !self.confirmed.is_empty()
     }
 
-    /// Removes and returns the tickets whose read index is at most `applied`.
+    /// Removes the reads whose read index is at most `applied`. Returns the numbers that identify them.
     pub(crate) fn take_ready(&mut self, applied: u64) -> Vec<u64> {
         let mut ready = Vec::new();
         while self.confirmed.front().is_some_and(|confirmed| confirmed.index <= applied)
@@ -137,7 +137,8 @@ impl Reads {
         ready
     }
 
-    /// Removes the reads that arrived at `before_ms` or earlier and still have no read index. Returns their tickets.
+    /// Removes the reads that arrived at `before_ms` or earlier and still have no read index. Returns the numbers that
+    /// identify them.
     pub(crate) fn take_expired(&mut self, before_ms: u64) -> Vec<u64> {
         let mut expired = Vec::new();
         if let Some(round) = &mut self.round {

@@ -271,8 +271,8 @@ impl Wal {
     /// Deletes the damaged segments and all older ones, if the store no longer needs them. `applied_index` is the
     /// store's last applied entry.
     ///
-    /// Returns the damage that was removed, or `None` if the log is intact. Fails without deleting anything if the
-    /// store still needs one of those segments.
+    /// Returns an error value that describes the damage in the deleted segments, or `None` if the log is intact. Fails
+    /// without deleting anything if the store still needs one of those segments.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -404,7 +404,7 @@ impl Wal {
         result.map_err(|error| DiskError::io(&self.folder, error))
     }
 
-    /// Returns the size of the segments that are held for a backup, in bytes.
+    /// Returns the total size of the old segments that are kept only for a continuous backup, in bytes.
     pub fn held_bytes(&self) -> u64 {
         self.held.bytes()
     }
@@ -414,7 +414,8 @@ impl Wal {
         self.written_bytes
     }
 
-    /// Returns the disk space that the log takes, including spare and held segments, in bytes.
+    /// Returns the disk space that the log takes, in bytes. This includes the unused files that are kept for future
+    /// segments, and the old segments that are kept for a backup.
     pub fn disk_bytes(&self) -> u64 {
         let sealed: u64 = self.sealed.iter().map(|sealed| sealed.file_bytes).sum();
         let spares: u64 = self.spares.iter().map(|spare| spare.file_bytes).sum();
@@ -520,7 +521,8 @@ impl Wal {
         }
     }
 
-    /// Seals the active segment and starts a new one of at least `needed` bytes. Returns the mark of the new segment.
+    /// Seals the active segment and starts a new one of at least `needed` bytes. Returns the new segment's mark, the
+    /// random number with which each of its frames starts.
     fn rotate(&mut self, needed: u64) -> io::Result<u64> {
         let sequence = self.active.sequence + 1;
         let file_bytes = self.config.segment_bytes.max(needed);
@@ -557,7 +559,7 @@ impl Wal {
         } else if self.spares.len() < self.spares_max() && oldest.file_bytes == self.config.segment_bytes {
             let name = spare_name(oldest.sequence);
             self.disk.rename(&path, &format!("{}/{name}", self.folder))?;
-            // If a crash left a spare with the same name, the rename has overwritten it. Do not list the file twice.
+            // If a crash left a spare file with the same name, the rename has overwritten it. List the name only once.
             self.spares.retain(|spare| spare.name != name);
             self.spares.push(Spare { name, file_bytes: oldest.file_bytes });
         } else {
@@ -570,8 +572,8 @@ impl Wal {
         if self.config.keeps_spares { SPARES_MAX } else { 0 }
     }
 
-    /// Deletes surplus spares and spares of the wrong length. Creates a spare if none is left and the settings ask for
-    /// spares.
+    /// Tidies the spares, which are unused files that can become segments. Deletes those that exceed the allowed number
+    /// or have the wrong length. If none is left and `keeps_spares` is set, creates one.
     fn keep_spares(&mut self) -> io::Result<()> {
         let segment_bytes = self.config.segment_bytes;
         let mut kept = Vec::new();
@@ -616,7 +618,8 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
     file.sync()
 }
 
-/// Creates a segment from a spare or a new file.
+/// Creates a segment. Reuses one of the unused files in `spares` if it has the right length, and otherwise creates a
+/// new file.
 ///
 /// A crash cannot leave a segment with an invalid header, so recovery can treat an invalid header as damage. The order
 /// of the steps ensures this: the header is synced before the file gets the segment's name, and the rename is synced
@@ -661,7 +664,8 @@ fn segment_path(folder: &str, sequence: u64) -> String {
     format!("{folder}/{sequence:016x}.wal")
 }
 
-/// Returns the file name of a spare, which never looks like a segment's name. `sequence` only makes the name unique.
+/// Returns the name for a spare: an unused file that can become a segment. The name never looks like a segment's name.
+/// `sequence` only makes it unique.
 fn spare_name(sequence: u64) -> String {
     format!("{sequence:016x}.spare")
 }

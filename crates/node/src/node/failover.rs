@@ -20,7 +20,8 @@ const PRE_VOTE_KEPT_TICKS: u64 = 2;
 /// connect and send a heartbeat in this time, which cancels the campaign.
 const EARLY_ELECTION_TICKS: u64 = 2;
 
-/// The state of the fast failover.
+/// The state for starting an election without waiting for the election timeout, for example when the leader's process
+/// is gone.
 #[derive(Default)]
 pub(super) struct Failover {
     /// Members whose address refuses connections.
@@ -41,7 +42,8 @@ pub(super) struct PreVoteRequest {
 }
 
 impl Node {
-    /// Handles a broken connection to `peer`. Starts a failover if `peer` is the leader and refuses new connections.
+    /// Handles a broken connection to `peer`. If `peer` is the leader and refuses new connections, its process is gone.
+    /// This member then forgets the leader and campaigns without waiting for the election timeout.
     pub(super) fn lose(&mut self, peer: u64, refused: bool) {
         self.consensus.report_unreachable(peer);
         if peer == self.role.leader {
@@ -57,8 +59,8 @@ impl Node {
         }
 
         self.consensus.forget_leader();
-        // Another follower may have noticed the loss first, and sent a pre-vote request that this member ignored
-        // because it still had a leader. If so, answer that request now, and give its sender time to win.
+        // Another follower may have noticed first that the leader is gone, and sent a pre-vote request. This member
+        // ignored any such request while it had a leader. Answer the request now, and give its sender time to win.
         let rank = self.failover_rank();
         if let Some(PreVoteRequest { tick, from, message }) = self.failover.pre_vote.take()
             && self.ticks <= tick + PRE_VOTE_KEPT_TICKS
@@ -111,8 +113,9 @@ impl Node {
     /// Counts down `campaign_in_ticks` once per tick, and campaigns when the countdown ends. Repeated campaigns are
     /// harmless, because each starts with a pre-vote, which does not change the term.
     ///
-    /// The countdown is cancelled once an election is under way, because a new campaign would interrupt the members
-    /// while they fsync their votes. If that election fails, Raft's ordinary election timeout starts the next one.
+    /// The countdown is cancelled once an election is under way, for example when this member has voted. A new campaign
+    /// would interrupt the members while they fsync their votes. If that election fails, Raft's ordinary election
+    /// timeout starts the next one.
     pub(super) fn campaign_after_loss(&mut self) {
         match self.failover.campaign_in_ticks {
             Some(_) if self.consensus.awaits_election() => self.failover.campaign_in_ticks = None,

@@ -49,8 +49,8 @@ struct Follower {
 struct Probe {
     index: u64,
     tick: u64,
-    /// Whether the leader has already tried to hand over to a follower that applied this entry. Each probe allows only
-    /// one attempt.
+    /// Whether the leader has already tried to transfer leadership to a follower that applied this entry. For a second
+    /// attempt, the leader must append a new entry.
     is_used: bool,
 }
 
@@ -153,8 +153,8 @@ impl Node {
         }
     }
 
-    /// Checks the progress of the disk and the store, once per tick. A leader hands over if it needs longer than an
-    /// election timeout to sync a write or to apply an entry.
+    /// Checks the progress of the disk and the store, once per tick. If syncing a write or applying an entry takes
+    /// longer than an election timeout, a leader tries to transfer leadership to a healthy follower.
     pub(super) fn hand_over_when_stalled(&mut self) {
         let writing = (!self.writes.is_empty()).then_some(self.write_persisted);
         let applying = (self.applied < self.consensus.handed_out()).then_some(self.applied);

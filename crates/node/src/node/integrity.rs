@@ -39,7 +39,7 @@ pub(super) struct Integrity {
     alarm_tick: u64,
     /// The earliest tick at which this member may again ask another member for a replacement store.
     ask_tick: u64,
-    /// Number of repair requests sent so far. It selects the next member to ask.
+    /// Number of requests for a replacement store that this member has sent. It selects the next member to ask.
     asked: usize,
     /// Whether this member has already reported, with [`Effect::NoRepairSource`], that no other member can supply a
     /// replacement for its broken store.
@@ -58,12 +58,12 @@ pub(super) struct Integrity {
 #[derive(Default)]
 struct Rounds {
     next_ms: u64,
-    /// The commit index when the newest digest round started. That round checks the data that results from all entries
-    /// up to this index.
+    /// The commit index when the leader started the newest comparison of the members' data. That comparison covers all
+    /// entries up to this index.
     opened_at: Option<u64>,
-    /// The members that lacked committed entries when the newest round started. Such a member may catch up by
-    /// installing a snapshot. It then skips the round's `DigestCheck` entry and reports no digest, so the leader starts
-    /// another round once that member has caught up.
+    /// The members that lacked committed entries when the leader started the newest comparison of the members' data.
+    /// Such a member may catch up by installing a snapshot. It then skips the `DigestCheck` entry that asks for a hash
+    /// of its data. So the leader starts another comparison once that member has caught up.
     lagging: Vec<u64>,
 }
 
@@ -73,7 +73,8 @@ pub(super) fn is_repair(message: &RaftMessage) -> bool {
 }
 
 impl Node {
-    /// Marks the store as broken, raises the alarm, and requests a replacement.
+    /// Marks the store as broken, proposes a CORRUPT alarm for this member, and asks another member for a replacement
+    /// store.
     pub(super) fn store_broken(&mut self, now_ms: u64) {
         self.record_repair = RecordRepair::default();
         if !std::mem::replace(&mut self.integrity.is_broken, true) {
@@ -97,8 +98,8 @@ impl Node {
         }
     }
 
-    /// Records that the committed entry at `index` may change the store's data, so that `open_round` compares the
-    /// members' data again.
+    /// Records that the committed entry at `index` may change the store's data. The leader's periodic comparison of the
+    /// members' data uses this to tell whether there is anything new to compare.
     pub(super) fn state_changes(&mut self, index: u64) {
         self.integrity.changed_at = index;
     }
@@ -115,7 +116,8 @@ impl Node {
         self.integrity.is_broken
     }
 
-    /// Drives the digest rounds, the alarm and the repair, once per tick.
+    /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its
+    /// CORRUPT alarm up to date, and requests a replacement for its store if the store is broken.
     pub(super) fn tick_integrity(&mut self, now_ms: u64) {
         self.open_round(now_ms);
         self.tick_store_repair(now_ms);
@@ -200,14 +202,14 @@ impl Node {
         self.send_kind(to, Kind::RepairRequest(RepairRequest { index: self.applied }));
     }
 
-    /// Records another member's request for this member's store.
+    /// Records that the member `from` wants a copy of this member's store to replace its own broken store.
     pub(super) fn hear_repair_request(&mut self, from: u64, request: RepairRequest) {
         if self.consensus.members().get(from).is_some() {
             self.integrity.askers.insert(from, request.index);
         }
     }
 
-    /// Returns whether a snapshot should be built to repair another member.
+    /// Returns whether this member should build a snapshot to replace another member's broken store.
     pub(super) fn wants_repair_built(&self) -> bool {
         !self.integrity.is_broken && self.integrity.askers.values().any(|&index| index <= self.applied)
     }

@@ -1,5 +1,5 @@
-//! Connects the lease protocol of [`crate::leases`] to Raft: routes its messages, checks their terms, and supplies the
-//! quorum rule.
+//! Connects the lease protocol of [`crate::leases`] to Raft: routes the protocol's messages, checks their terms, and
+//! tells the protocol which members form a quorum.
 //!
 //! A follower answers a leader's lease messages only once that leader's term is durable on its disk. Otherwise it could
 //! forget the term in a crash, and then acknowledge renewals from the previous, deposed leader. The new leader would
@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. The
-        // exception is the first start after an import from etcd, because the member has never run before. That start
-        // is recognized by `remaining_s` (the time that a lease had left in etcd), which only an import sets.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. A member
+        // that starts for the first time after an import from etcd has never run, and so has forgotten none. Such a
+        // start is recognized by `remaining_s` (the time that a lease had left in etcd), which only an import sets.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -71,8 +71,9 @@ impl Node {
         let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
         if silence_ms > self.election_ms() {
             self.leases.clocks.postpone(now_ms, silence_ms);
-            // Extending the leases was wrong if the cluster had a leader all along and only this member was cut off. So
-            // ask the leader for all its lease deadlines, which will overwrite the local ones.
+            // Perhaps the cluster had a leader all along, and only this member was cut off. In that case the leases
+            // should not have been extended. So ask the leader for all its lease deadlines, which overwrite the local
+            // ones.
             self.leases.copy.request_all();
         }
     }

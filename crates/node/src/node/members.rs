@@ -116,7 +116,7 @@ impl Node {
         }
     }
 
-    /// Decides whether to propose a change, to refuse it, or to leave it to a successor.
+    /// Decides whether this leader proposes a membership change, refuses it, or leaves it to the next leader.
     fn decide_change(&self, change: &MemberChange) -> Decision {
         let members = self.consensus.members();
         let id = change.member.as_ref().map_or(0, |member| member.id);
@@ -179,7 +179,8 @@ impl Node {
         }
     }
 
-    /// Handles the leader's refusal of a forwarded change, and passes the refusal on to the local caller.
+    /// Handles the leader's refusal of a membership change that this member forwarded. Passes the refusal on to the
+    /// local caller.
     pub(super) fn hear_refusal(&mut self, from: u64, refused: &ForwardRefused) {
         if self.proposals.forward_refused(from, &self.config, refused) {
             let reason = match refused.reason() {

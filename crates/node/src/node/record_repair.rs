@@ -20,12 +20,14 @@ pub(super) struct RecordRepair {
     wanted: Vec<RecordName>,
     /// Number of requests sent since the list of broken records last changed.
     asked: usize,
-    /// The tick at which the next member is asked, even if the previous member has not replied.
+    /// The tick at which the next member is asked for copies of the broken records, even if the previous member has not
+    /// replied.
     ask_tick: u64,
 }
 
 impl Node {
-    /// Sets the list of broken records and requests them. An empty list means that all records are intact.
+    /// Sets the list of broken records, and asks other members for copies of them. An empty list means that all records
+    /// are intact.
     pub(super) fn records_wanted(&mut self, names: Vec<RecordName>) {
         let repair = &mut self.record_repair;
         if repair.wanted != names {
@@ -72,9 +74,8 @@ impl Node {
 
     /// Passes another member's copies of the broken records to the store.
     ///
-    /// The copies may not repair every record, so this function also allows the next member to be asked at once.
-    /// But after each full pass over the other members, the next request is due only one election timeout after the
-    /// previous request.
+    /// The copies may not repair every record, so the next member may be asked at once. The exception is the end of
+    /// each full pass over the other members. The next pass begins one election timeout after the last request.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

@@ -11,10 +11,12 @@ use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
 use quorate_store::meta::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
-/// The leader shifts the v2 clock when it differs from the wall clock by more than this many nanoseconds.
+/// Keys of the v2 API expire by a clock that the leader runs. If that clock differs from the wall clock by more than
+/// this many nanoseconds, the leader sets it to the wall-clock time.
 const DRIFT_NS_MAX: u64 = 500_000_000;
-/// Milliseconds between the leader's writes of the v2 time into the log, while any key has a deadline. After a restart
-/// of all members the clock resumes from the last time in the log, so it goes back by at most this much.
+/// Keys of the v2 API expire by a clock that the leader runs. While any key has a deadline, the leader writes that
+/// clock's time into the log at this interval. After a restart of all members, the clock resumes from the last time in
+/// the log, so it goes back by at most this interval.
 const READING_INTERVAL_MS: u64 = 1_000;
 
 /// A clock's value, and the time on this member's steady clock at which it had that value.
@@ -32,7 +34,7 @@ impl Reading {
     }
 }
 
-/// The clock readings that a member keeps.
+/// The clock readings from which a member derives the v2 time, that is, the time by which keys of the v2 API expire.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
     /// The v2 time in the newest applied entry that has one, and the moment at which this member applied that entry.
@@ -40,8 +42,8 @@ pub(super) struct V2Clock {
     /// leader's clock.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
-    /// The v2 clock that this member runs while it leads. A new leader continues from the last v2 time in the log, so
-    /// this is `None` until the store has applied all entries of earlier terms.
+    /// The clock by which v2 keys expire. This member runs it only while it leads. A new leader continues from the last
+    /// time that was written into the log, so this is `None` until the store has applied all entries of earlier terms.
     own: Option<Reading>,
     /// Index of this leader's newest `V2Expire` entry. The leader proposes the next one only after this one is applied.
     expiry_index: u64,
@@ -81,8 +83,9 @@ impl V2Clock {
 }
 
 impl Node {
-    /// Starts a new leader's v2 clock from the last v2 time in the log, or from the wall clock if the log has none.
-    /// Does nothing until the store has applied all entries of earlier terms, since they may hold a later time.
+    /// Starts a new leader's v2 clock, by which v2 keys expire. The clock continues from the last time that was written
+    /// into the log, or from the wall clock if the log has none. Does nothing until the store has applied all entries
+    /// of earlier terms, since they may hold a later time.
     pub(super) fn take_v2_clock(&mut self, now_ms: u64) {
         if self.v2_clock.own.is_none() && self.feature_level >= FeatureLevel::V0_3 && self.is_store_current() {
             self.v2_clock.own = self.v2_clock.applied.or(self.v2_clock.time_of_day);
@@ -90,7 +93,8 @@ impl Node {
         }
     }
 
-    /// Proposes to shift the v2 clock and all deadlines if the v2 clock has drifted too far from the wall clock.
+    /// Corrects the clock by which v2 keys expire, if it has drifted too far from the wall clock. Proposes a command
+    /// that shifts the clock and the deadlines of all v2 keys by the same amount, so each key keeps its remaining time.
     fn follow_time_of_day(&mut self, now_ms: u64) {
         let (Some(own), Some(time_of_day)) = (self.v2_clock.own, self.v2_clock.time_of_day) else { return };
         let time_ns = time_of_day.at(now_ms);
@@ -110,8 +114,8 @@ impl Node {
         self.v2_clock.time_of_day = Some(reading);
         self.follow_time_of_day(now_ms);
 
-        // Choose the clock against which to check the deadline. Below feature level 3 there is no v2 clock. Deadlines
-        // are then wall-clock times, so the leader uses its wall clock.
+        // Choose the clock against which to check the deadline. From feature level 3 on, the leader runs a separate
+        // clock for v2 keys. Below that level, deadlines are wall-clock times, so the leader uses its wall clock.
         let has_clock = self.feature_level >= FeatureLevel::V0_3;
         let clock = if has_clock { self.v2_clock.own } else { self.v2_clock.time_of_day };
         let (Some(clock), Some(deadline_ns)) = (clock, deadline_ns) else { return };

@@ -243,8 +243,8 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // `Consensus::applied` caps Raft's applied index at the last durable entry, so that index may be lower than the
-        // store's applied index. More entries are durable now, so report the store's index to Raft again.
+        // Raft's applied index is capped at the last durable entry, so it may lag behind the store's applied index.
+        // More entries are durable now, so report the store's index to Raft again.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {

@@ -10,21 +10,21 @@ use quorate_store::storage::disk::Disk;
 use std::collections::VecDeque;
 use std::io;
 
-/// File name suffix of a held segment.
+/// File name suffix of an old segment that is kept only for a continuous backup.
 const ENDING: &str = ".held";
 
 /// The old segments that are kept on disk ("held") for a continuous backup, and the limits on which ones to keep.
 pub(super) struct Held {
-    /// The held segments, oldest first.
+    /// The segments that are kept for the backup, oldest first.
     segments: VecDeque<Sealed>,
-    /// Index of the first entry that the backup needs, or `None` until `want` sets it. While it is `None`, no held
-    /// segment is deleted.
+    /// Index of the first entry that the backup needs, or `None` until `want` sets it. While it is `None`, none of
+    /// `segments` is deleted.
     from: Option<u64>,
     bytes_max: u64,
 }
 
 impl Held {
-    /// Lists the held segments that an earlier process left in `folder`.
+    /// Lists the old segments in `folder` that an earlier process kept for the backup.
     pub(super) fn find(disk: &dyn Disk, folder: &str) -> Result<Self, DiskError> {
         let in_folder = |error| DiskError::io(folder, error);
         let mut segments = VecDeque::new();
@@ -52,9 +52,9 @@ impl Held {
         self.release(disk, folder)
     }
 
-    /// Sets `from`, the index of the first entry that the backup needs, and `bytes_max`, the size limit for all held
-    /// segments together. Then deletes held segments, oldest first, until the oldest one has an entry at or after
-    /// `from` and the total size is within the limit.
+    /// Sets `from`, the index of the first entry that the backup needs, and `bytes_max`, the limit on the total size of
+    /// the segments that are kept for the backup. Then deletes those segments, oldest first, until the oldest one has
+    /// an entry at or after `from` and the total size is within the limit.
     pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
         self.from = Some(from);
         self.bytes_max = bytes_max;
@@ -72,19 +72,20 @@ impl Held {
         Ok(())
     }
 
-    /// Returns the total size of the held segments, in bytes.
+    /// Returns the total size of the segments that are kept for the backup, in bytes.
     pub(super) fn bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.file_bytes).sum()
     }
 }
 
-/// Returns the file name of a held segment. The name includes the highest entry index in the segment, so that
-/// `Held::find` need not read the file.
+/// Returns the file name under which a segment is kept for the backup. The name includes the highest entry index in the
+/// segment, so that `Held::find` need not read the file.
 fn name(segment: &Sealed) -> String {
     format!("{:016x}-{:016x}{ENDING}", segment.sequence, segment.index_max)
 }
 
-/// Parses the file name of a held segment into its sequence number and its highest index.
+/// Parses the file name of a segment that is kept for the backup. Returns the segment's sequence number and its highest
+/// entry index, or `None` for any other name.
 pub(super) fn numbers(name: &str) -> Option<(u64, u64)> {
     let (sequence, index_max) = name.strip_suffix(ENDING)?.split_once('-')?;
     let number = |digits: &str| (digits.len() == 16).then(|| u64::from_str_radix(digits, 16).ok())?;

@@ -304,9 +304,9 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
 /// Only format version 1 needs this check. Its frames do not start with a secret random number, so an old client value
 /// in a reused segment file can look like a frame.
 ///
-/// A real end mark (a frame numbered `SUCCEEDED`) lies at distance 0. Any other real frame must leave room for the
-/// frames before it. For example, if `next_frame` is 7 and `number` is 10, `distance` must have room for at least the
-/// headers of frames 7, 8 and 9.
+/// A real frame with the number `SUCCEEDED`, which means "another segment follows", lies at distance 0. Any other real
+/// frame must leave room for the frames before it. For example, if `next_frame` is 7 and `number` is 10, `distance`
+/// must have room for at least the headers of frames 7, 8 and 9.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
