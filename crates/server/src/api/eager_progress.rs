@@ -26,11 +26,14 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::time::Interval;
 
-/// Time between two checks. A check asks the store's watch hub which revision the stream has reached.
+/// How often a stream that gets extra progress notifications asks the store's watch hub which revision it has reached.
 const CHECK_PERIOD: Duration = Duration::from_millis(5);
 
-/// Number of times that a stream's progress is checked after each progress request of the client. The Kubernetes API
-/// server pauses for 100 ms after such a request. The checks last 150 ms, in case its timer is late.
+/// Number of times that a stream with extra progress notifications asks the watch hub for its revision after each
+/// progress request of the client. Each answer can become one such notification.
+///
+/// The Kubernetes API server pauses for 100 ms after a progress request, and needs the notifications during that pause.
+/// At one check per `CHECK_PERIOD`, the checks last 150 ms. The additional 50 ms cover a pause that ends late.
 const CHECKS_PER_REQUEST: u32 = 30;
 
 /// A progress request counts as rapid if it follows the previous one within this time. The requests of a client that
@@ -69,11 +72,12 @@ pub(super) struct EagerProgress {
     rapid_requests: u32,
     /// Whether the client still waits for the reply to its latest progress request.
     is_reply_owed: bool,
-    /// Whether `poll_check` has ever told the stream to ask the watch hub for progress. While this is false, each
-    /// progress notification for the whole stream must be a reply to a request of the client.
+    /// Whether the stream has ever asked the watch hub for progress without a request from the client (see
+    /// `poll_check`). While this is false, each progress notification for the whole stream is a reply to the client.
     has_checked: bool,
     checks_left: u32,
-    /// The timer that triggers the progress checks. It is `None` when no checks remain.
+    /// At each tick, the stream asks the watch hub for its revision, to send an extra progress notification. The timer
+    /// is `None` while `checks_left` is 0.
     timer: Option<Interval>,
     /// The revision in the latest progress notification that the watch hub delivered for the whole stream.
     reported_revision: i64,
@@ -96,7 +100,7 @@ impl EagerProgress {
     }
 
     /// Records a progress request from the client. If the client sends such requests in rapid succession, also
-    /// schedules the checks that produce extra progress notifications.
+    /// schedules extra progress notifications for a short time after this request.
     pub(super) fn note_request(&mut self, now: Instant) {
         match self.requested_at.replace(now).map(|previous| now - previous) {
             Some(gap) if gap <= RAPID_GAP_MAX => self.rapid_requests = self.rapid_requests.saturating_add(1),
@@ -107,8 +111,9 @@ impl EagerProgress {
         self.checks_left = if self.rapid_requests >= RAPID_REQUESTS_MIN { CHECKS_PER_REQUEST } else { 0 };
     }
 
-    /// Returns whether the stream must ask the watch hub for its progress now. `watchers` is the stream's number of
-    /// watchers. If more checks are scheduled, the task is woken when the next one is due.
+    /// Returns whether the stream must now ask the watch hub for its revision, to send an extra progress notification.
+    /// If more such checks are scheduled, the task is woken when the next one is due. `watchers` is the stream's number
+    /// of watchers.
     pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, watchers: usize) -> bool {
         if !self.serves(watchers) {
             self.checks_left = 0;
@@ -133,8 +138,8 @@ impl EagerProgress {
             return Recipients::Stream;
         }
 
-        // Test again whether the stream qualifies for extra notifications. The watch hub may deliver a notification
-        // some time after it was asked, and the client may have created more watchers in the meantime.
+        // Test again whether the stream qualifies for extra notifications. The watch hub may have answered with a
+        // delay, and the client may have created more watchers in the meantime.
         let is_wanted = has_moved && self.serves(watchers);
         Recipients::Watchers(if is_wanted { self.subscribers.iter().copied().collect() } else { Vec::new() })
     }

@@ -30,8 +30,9 @@ const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Divide an amount of the store's work (see its `apply::cost`) by this constant before reporting it to the thread's
-/// scheduler (`turns::made`). The scheduler uses a different unit: the time to encode one byte of a reply.
+/// Converts between two units of CPU time. The store's unit is "work" (see its `apply::cost`). The unit of the thread's
+/// scheduler (`turns::made`) is the time to encode one byte of a reply. Divide the store's work by this constant before
+/// reporting it to the scheduler.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -66,8 +67,10 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
     Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
 }
 
-/// Reads a key or a range of keys. If the reply may be large and therefore slow to encode, this function also lets the
-/// thread's other connections run (`turns::next`). The caller can then encode the reply without waiting again.
+/// Reads a key or a range of keys.
+///
+/// Encoding a large reply keeps the thread busy. So if the reply may be large, this function waits until the thread's
+/// scheduler picks this connection (`turns::next`). The code that encodes the reply need not wait again.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;

@@ -55,8 +55,8 @@ const WATCHER_BYTES: usize = 640;
 /// encodes a chunk, it serves no other client.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Maximum number of the client's requests that the stream handles while it builds one chunk. Handling this many takes
-/// well under a millisecond.
+/// Maximum number of the client's requests that the stream handles while it builds one chunk (a batch of responses).
+/// Handling this many takes well under a millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
 /// Handling one request takes about as long as encoding this many bytes of a reply. The stream reports this cost to the
@@ -110,9 +110,11 @@ struct WatchCall<B> {
     /// Batches of events that are too large to encode at once, at most one for each watcher. They are sent one fragment
     /// at a time, before the deliveries in `unsent`.
     large: VecDeque<LargeEvents>,
-    /// Events of the first batch in `large` that are encoded but not sent yet.
+    /// Events that are already encoded for the next fragments of a large response, but not sent yet. They come from the
+    /// first entry of `large`.
     read_ahead: Vec<Bytes>,
-    /// Counts the memory of `unsent`, `large` and `read_ahead` against the connection's memory limit.
+    /// Counts the events that wait to be sent (`unsent`, `large` and `read_ahead`) against the connection's memory
+    /// limit.
     unsent_held: Option<MemoryPermit>,
     /// Set while the stream waits for the thread's round-robin scheduler (`turns::next`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
@@ -123,14 +125,14 @@ struct WatchCall<B> {
 /// the leader.
 struct DeferredRequest {
     wait: Admission,
-    /// The stage from which the request continues when `wait` completes.
+    /// The request's stage after `wait` completes. It records that this wait is over.
     stage: Stage,
     /// The request as the client sent it.
     bytes: Bytes,
 }
 
-/// The stage that a request to create a watcher has reached. The stage records which waits are over, so that they are
-/// not repeated.
+/// A request to create a watcher may have to wait twice: for this member to catch up with the leader, and for a rate
+/// limit. Its stage records which waits are over, so that they are not repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     New,
@@ -227,7 +229,8 @@ impl<B> Drop for WatchCall<B> {
     }
 }
 
-/// Framed responses that are collected for one chunk.
+/// A buffer of watch responses, each in its gRPC frame. Its contents are passed to the connection at once, as one
+/// `Chunk`.
 #[derive(Default)]
 struct Gathered {
     bytes: Vec<u8>,
@@ -260,8 +263,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(())
     }
 
-    /// Takes the stream's deliveries (events and notifications) from the store's watch hub, and puts as many into the
-    /// chunk as fit. The rest waits in `unsent` and `large`.
+    /// Takes the stream's deliveries (events and notifications) from the store's watch hub, and appends responses for
+    /// them to `chunk`. Deliveries that do not fit are kept in `unsent` and `large` for a later poll.
     fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
         debug_assert!(self.unsent.is_empty() && self.large.is_empty(), "pending deliveries must be sent first");
 
@@ -280,17 +283,17 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.large = large.into();
         self.unsent = unsent.into();
 
-        // `next_with_large` returns only about `CHUNK_BYTES`, so the watch hub may have more deliveries. Set
+        // One call of `next_with_large` takes only about `CHUNK_BYTES` of events, so the watch hub may have more. Set
         // `is_signaled` again, so that the next poll asks for them.
         self.wakeup.is_signaled.store(true, Ordering::Release);
         self.reauthorize(chunk);
         self.send_pending(chunk, started)?;
 
-        // Count the events that did not fit into the chunk against the connection's memory limit.
+        // Some events may have to wait for a later poll. Count them against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // The batches in `large` may share their events, so a sum could count the same memory many times. Use the
-            // size of the largest batch as an estimate. Also count the buffer `read_ahead`, which can grow to about
-            // twice the message size limit.
+            // `large` holds one batch of events for each of its watchers. Watchers of the same keys share their events,
+            // so a sum of the batches could count the same memory many times. Use the size of the largest batch as an
+            // estimate. Also count the buffer `read_ahead`, which can grow to about twice the message size limit.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
@@ -298,8 +301,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Poll::Ready(Ok(()))
     }
 
-    /// Puts the next fragment of the first batch in `large` into the chunk. If `large` is empty, fills the chunk from
-    /// `unsent` instead.
+    /// Appends responses to `chunk` for deliveries that were already taken from the watch hub. If `large` holds a batch
+    /// of events that is too large to encode at once, appends only the next fragment of that batch. Otherwise appends
+    /// the deliveries in `unsent`, as far as they fit.
     fn send_pending(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
         let Some(large) = self.large.front_mut() else {
             self.deliver(chunk, started);
@@ -334,7 +338,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Handles the client's requests until none is ready, the chunk is full, or [`REQUESTS_PER_CHUNK`] is reached.
+    /// Handles the client's requests, and appends their responses to `chunk`. Stops when no request is ready, when
+    /// `chunk` is full, or after [`REQUESTS_PER_CHUNK`] requests.
     fn take_requests(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Result<(), Status> {
         for _ in 0..REQUESTS_PER_CHUNK {
             while let Some(DeferredRequest { wait, stage, bytes }) = &mut self.deferred {
@@ -366,12 +371,14 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             }
         }
 
-        // More requests may be ready. Poll again, so that the next chunk handles them.
+        // The loop stopped at a limit, so more requests may be ready. Wake this task, so that the next poll handles
+        // them.
         cx.waker().wake_by_ref();
         Ok(())
     }
 
-    /// Handles one request of the client. If the request was deferred, `stage` tells how far it got before that.
+    /// Handles one request of the client. A request to create a watcher may have to wait, for example for a rate limit,
+    /// and is then passed to this method again. `stage` tells which waits are already over.
     fn take_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut Gathered) -> Result<(), Status> {
         let started = Instant::now();
         turns::made((REQUEST_WORK + bytes.len()) as u64);
@@ -399,9 +406,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         Ok(())
     }
 
-    /// Asks the watch hub which revision all watchers of the stream have reached, and puts a progress notification with
-    /// that revision into the chunk. If a watcher still has events to receive, the hub delivers the notification later,
-    /// after those events.
+    /// Asks the watch hub which revision all watchers of the stream have reached, and appends a progress notification
+    /// with that revision to `chunk`. If a watcher still has events to receive, the hub delivers the notification
+    /// later, after those events.
     fn request_progress(&mut self, chunk: &mut Gathered, started: Instant) {
         self.unsent.extend(self.stream.as_ref().and_then(WatchStream::request_progress));
         self.deliver(chunk, started);
@@ -439,7 +446,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         None
     }
 
-    /// Registers a watcher with the store's watch hub, and puts the confirmation or the refusal into the chunk.
+    /// Registers a watcher with the store's watch hub. Appends a response to `chunk` that confirms or refuses the
+    /// watcher.
     fn create(&mut self, call: Authorized, request: &WatchCreateRequest, chunk: &mut Gathered) {
         // Count `key` and `range_end` twice, because both this module and the store's watch hub may keep a copy.
         let bytes = WATCHER_BYTES + 2 * (request.key.len() + request.range_end.len());
@@ -492,11 +500,11 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         chunk.put(&Fields { created: true, canceled: true, reason, ..Fields::new(&header, NO_WATCHER) }, &[]);
     }
 
-    /// Checks the permission of each watcher that has deliveries in `unsent` or `large`. If the watcher's user has lost
-    /// the permission to read the watched keys, cancels the watcher and drops its deliveries.
+    /// Checks the permission of each watcher whose events or notifications wait to be sent (in `unsent` or `large`). If
+    /// the watcher's user may no longer read the watched keys, cancels the watcher and drops what was waiting for it.
     ///
-    /// Call this after taking deliveries from the watch hub, and before sending them. The check then sees every change
-    /// of permissions that preceded those events. So a watcher gets no event that was written after its user lost the
+    /// Call this after taking events from the watch hub, and before sending them. The check then sees every change of
+    /// permissions that preceded those events. So a watcher gets no event that was written after its user lost the
     /// permission.
     fn reauthorize(&mut self, chunk: &mut Gathered) {
         if self.authorized.is_empty() {
@@ -543,8 +551,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         self.eager.forget(watch_id);
     }
 
-    /// Moves deliveries from `unsent` into the chunk until none is left or the chunk reaches twice `CHUNK_BYTES`.
-    /// Records the time since `started` in the watch latency metrics.
+    /// Turns the events and notifications in `unsent` into responses, and appends them to `chunk`. Stops when none is
+    /// left, or when `chunk` reaches twice `CHUNK_BYTES`. Records the time since `started` in the watch latency
+    /// metrics.
     fn deliver(&mut self, chunk: &mut Gathered, started: Instant) {
         let mut header = self.request.gate().header(0);
         let mut events_sent = 0;
@@ -604,7 +613,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
     }
 
-    /// Puts a watcher's events into the chunk: as one response, or in fragments if the watcher accepts them.
+    /// Appends a watcher's events to `chunk` as one response. If that response would exceed the message size limit and
+    /// the watcher accepts fragments, splits it into fragments.
     fn put_events(&self, fields: Fields<'_>, events: &[Bytes], chunk: &mut Gathered) {
         if !self.fragmented.contains(&fields.watch_id) {
             return chunk.put(&fields, events);

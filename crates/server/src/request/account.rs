@@ -21,7 +21,8 @@ use std::time::{Duration, Instant};
 /// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
 const SLOW: Duration = Duration::from_millis(100);
 /// A call counts as large if its request or reply has at least this many bytes. A large call is added to the list of
-/// notable calls that operators can query. Calls without a duration (see `Ended::took`) never count as large.
+/// notable calls that operators can query. Calls that are not timed, such as Watch and Lock, never count as large (see
+/// `Ended::took`).
 const LARGE_BYTES: u64 = 1_000_000;
 /// Maximum number of bytes that are copied from a request's key for the statistics. The statistics keep only the first
 /// `NAME_BYTES_MAX` bytes of a key (see `activity::ranking`), so this limit must not be lower than that one.
@@ -38,8 +39,9 @@ pub(super) struct Notes {
     key: OnceLock<Bytes>,
     /// The estimated number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
-    /// The cost of a transaction that ran as a read, in the store's units of work (see its `apply::cost`). Unlike
-    /// `keys_touched`, this also covers the keys that the transaction's comparisons visit.
+    /// The cost of a transaction that ran as a read, or the estimated cost of a write that was measured before its
+    /// proposal. It is counted in the store's units of work (see its `apply::cost`). Unlike `keys_touched`, it also
+    /// covers the keys that a transaction's comparisons visit.
     txn_work: AtomicU64,
     /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
@@ -118,8 +120,9 @@ impl Request {
 
     /// Estimates how many keys the call has read, written or deleted.
     fn keys_touched(&self) -> u64 {
-        // Estimate from a transaction's work how many keys it visited. Ignore an estimate below 100 keys, because the
-        // work of a small transaction is mostly the fixed cost of its operations.
+        // A transaction's comparisons visit keys that `notes.keys_touched` does not count. So also estimate the number
+        // of keys from the transaction's CPU cost (`txn_work`). Ignore an estimate below 100 keys, because a small
+        // transaction's cost is mostly the fixed overhead of its operations.
         let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
         self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
     }

@@ -69,9 +69,9 @@ impl Authorized {
         self.admit_demand(demand, act)
     }
 
-    /// Returns whether the request seems to release a lock or to resign from an election. That is assumed if it deletes
-    /// a single key that has a lease. Returns false for a transaction whose comparison currently fails, because it
-    /// would delete nothing.
+    /// Returns whether the request seems to release a lock or to resign from an election. A request counts as such if
+    /// it deletes a single key that has a lease. A transaction does not count if its comparison currently fails,
+    /// because it would delete nothing.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
@@ -215,8 +215,9 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // Call `current` for its side effect: it frees the throttles of removed limits. Requests skip `current`
-            // when no limit exists. So without this call, the throttle of the last removed limit would stay in memory.
+            // `current` is called for its side effect: it frees this member's state (the `Throttle`) of each limit that
+            // the operator has removed. Requests call `current` too, but only while some limit exists. So without this
+            // call, the state of the last removed limit would stay in memory.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;

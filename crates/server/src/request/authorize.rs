@@ -71,7 +71,8 @@ impl Request {
         if is_fresh && !handle.reader().auth_enabled() { self.try_authorize(act).ok() } else { None }
     }
 
-    /// Repeats a failed authorization after a read barrier, if stale state on this member may have caused the refusal.
+    /// Handles a failed authorization. If stale users or roles on this member may have caused the refusal, waits until
+    /// the member has caught up with the leader, and checks again. Otherwise returns the refusal as an error.
     async fn authorize_again(
         self: &Arc<Self>,
         act: Act<'_>,

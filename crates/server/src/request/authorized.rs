@@ -100,8 +100,8 @@ impl Authorized {
         self.gate().header(revision)
     }
 
-    /// Returns whether authorization tried to identify the client. This is true even if the client sent no credentials.
-    /// It is false if authentication was off or the method is public.
+    /// Returns whether authorization looked for the client's credentials, even if it found none. It does not look for
+    /// them if authentication is off or the method is public.
     pub(crate) fn is_identified(&self) -> bool {
         !matches!(self.who, Principal::Unidentified)
     }

@@ -16,11 +16,13 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 /// Number of consecutive checks, one election timeout apart, that must find no leader before a call fails (as in etcd).
 const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 
-/// Detects when a streaming call must end.
+/// Detects when a streaming call must end. It must end if the server stops, or if the client requires a leader and this
+/// member has had none for too long.
 pub(crate) struct Ending {
     gate: Arc<Gate>,
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Timer for the leader checks, or `None` if the client does not require a leader.
+    /// Timer for checking periodically that this member has a leader. It is `None` if the client does not require a
+    /// leader.
     leader_checks: Option<Interval>,
     checks_without_leader: u32,
 }
@@ -49,7 +51,7 @@ impl Request {
 }
 
 impl Ending {
-    /// Starts to watch for the conditions that end `request`.
+    /// Starts to monitor whether the server stops and, if `request` requires a leader, whether this member has one.
     pub(crate) fn new(request: &Request) -> Self {
         Self {
             gate: request.gate.clone(),
@@ -59,7 +61,8 @@ impl Ending {
         }
     }
 
-    /// Returns the error for the client once the call must end.
+    /// Returns the error that ends the call, once the server stops or once this member has had no leader for too long.
+    /// A missing leader counts only if the client requires one.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
@@ -77,7 +80,8 @@ impl Ending {
         Poll::Pending
     }
 
-    /// Wraps a stream so that it fails as soon as the call must end.
+    /// Wraps a stream so that it fails when the server stops, or when the client requires a leader and this member has
+    /// had none for too long.
     pub(crate) fn limit(mut self, mut stream: ChunkStream) -> Reply {
         Reply::Stream(Box::pin(poll_fn(move |cx| match self.poll(cx) {
             Poll::Ready(status) => Poll::Ready(Some(Err(status))),

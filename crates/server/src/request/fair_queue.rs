@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 /// A semaphore that shares its capacity fairly between connections.
 pub(super) struct FairQueue(Mutex<State>);
 
-/// A request's position in the queue: its virtual finish time, and a serial number that breaks ties.
+/// A request's position in the queue: its virtual finish time (as in weighted fair queueing), and a serial number that
+/// breaks ties. The request with the lowest tag is served first.
 type Tag = (u64, u64);
 
 struct State {
@@ -33,7 +34,8 @@ struct State {
 struct Busy {
     /// Number of the connection's waiting and running requests.
     requests: usize,
-    /// Virtual finish time of the connection's latest request.
+    /// Virtual finish time of the connection's latest request. The connection's next request gets a later finish time,
+    /// and is therefore served after it.
     finish: u64,
 }
 
@@ -99,8 +101,8 @@ impl State {
 impl Drop for Permit {
     fn drop(&mut self) {
         let state = &mut *self.queue.0.lock();
-        // If the request is no longer in `waiting`, it was served. Return its share of the capacity, and advance the
-        // virtual time.
+        // If the request is no longer in `waiting`, it was granted its share of the capacity. Give that share back, and
+        // advance the queue's virtual time (`State::now`).
         if state.waiting.remove(&self.tag).is_none() {
             state.free += self.amount;
             state.now += self.amount.div_ceil(state.connections.len() as u64);

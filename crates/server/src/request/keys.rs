@@ -69,7 +69,8 @@ pub(super) fn released(act: Act<'_>) -> Option<&[u8]> {
     }
 }
 
-/// Returns whether a key or range holds any key with the prefix.
+/// Returns whether the range from `key` to `range_end` can contain a key that starts with `prefix`. An empty
+/// `range_end` means the single key.
 pub(super) fn overlaps(key: &[u8], range_end: &[u8], prefix: &[u8]) -> bool {
     key.starts_with(prefix) || (key < prefix && (range_end == [0] || range_end > prefix))
 }

@@ -187,8 +187,8 @@ impl Gate {
         }
     }
 
-    /// Returns a response header with the current revision. This method needs no authorization, because etcd sends the
-    /// same header even when it refuses to create a watcher.
+    /// Returns a response header with the current revision. It is safe to send this header to an unauthorized client.
+    /// etcd does the same when it refuses to create a watcher.
     pub(crate) fn newest_header(&self) -> ResponseHeader {
         self.header(self.handle.reader().revision())
     }

@@ -50,8 +50,8 @@ pub(crate) struct Record {
     pub(super) started: Instant,
     has_ended: bool,
     span: Option<Box<OpenSpan>>,
-    /// The request message, kept for the slow-request log and the audit log. It is `None` until the message arrives. A
-    /// call without a message is never logged as slow, because the call was only waiting for the client.
+    /// The request message, kept for the slow-request log and the audit log. It is `None` until the message arrives. If
+    /// the message never arrives, the call is not logged as slow, because it spent its time waiting for the client.
     message: Option<Bytes>,
 }
 

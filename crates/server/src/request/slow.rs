@@ -23,14 +23,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 use tracing::level_filters::LevelFilter;
 
-/// Size in bytes at which the description of a transaction is cut off.
+/// Size in bytes at which the log line of a slow transaction cuts off its description of the request.
 const CONTENT_BYTES_MAX: usize = 2048;
 /// Maximum number of bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 256;
-/// The value that etcd logs for a count that it does not compute.
+/// The value of "request count" or "response count" in a log line if nothing was counted. etcd logs the same value.
 const NOT_COUNTED: i64 = -1;
 
-/// The outcome of a call, as far as the log line needs it.
+/// The facts about a call's outcome that are needed to log and count the call.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome<'a> {
     /// The reply was a single message. The bytes include the header of its gRPC frame.
@@ -106,8 +106,9 @@ fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     let microseconds = |gauge: i64| duration_text(Duration::from_micros(u64::try_from(gauge).unwrap_or(0)));
     let spent = |stage: Option<Duration>| stage.map(duration_text).unwrap_or_default();
     let Stages { queue, log, apply } = stages;
-    // `rest` is the part of the call's duration that `queue`, `log` and `apply` do not cover, or `None` if one of them
-    // is unknown. It is mostly the time that the result needs to get from the apply loop to the handler.
+    // `queue`, `log` and `apply` are the times that the call's command spent waiting for Raft, being replicated, and
+    // being applied. `rest` is the remainder of the call's duration, or `None` if one of the three is unknown. It is
+    // mostly the time that the result needs to get from the apply loop to the handler.
     let rest = queue.zip(log).zip(apply).map(|((queue, log), apply)| took.saturating_sub(queue + log + apply));
     let lag = gate.handle.commit_index().saturating_sub(gate.handle.reader().applied_index());
 
@@ -144,7 +145,7 @@ fn log(record: &Record, request: &Bytes, answer: Outcome<'_>, took: Duration) {
     }
 }
 
-/// Returns the "response count" of the log line. For a range, this is the number of keys that matched.
+/// Returns the field "response count" for a call's log line. For a range, this is the number of keys that matched.
 fn response_count(method: Method, framed: &Bytes) -> i64 {
     if method != Method::Range || framed.len() < FRAME_HEAD_BYTES {
         return if matches!(method, Method::Put | Method::Txn) { 0 } else { NOT_COUNTED };

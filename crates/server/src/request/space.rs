@@ -133,8 +133,9 @@ impl Space {
             if first_in_line.is_none() {
                 first_in_line = Some(self.line.lock().await);
             } else if abandoned > 0 {
-                // `probe_log` replicates a no-op command. Once that is applied, each write that was abandoned earlier
-                // has been applied or never will be, so its room can be released.
+                // `abandoned` is the room of writes that timed out or were cancelled. `probe_log` replicates a no-op
+                // command. Once the no-op is applied, each of those writes has been applied or never will be, so their
+                // room can be released.
                 member.probe_log().await?;
                 self.abandoned.fetch_sub(abandoned, SeqCst);
                 self.pending.fetch_sub(abandoned, SeqCst);
@@ -170,6 +171,7 @@ impl Space {
 ///
 /// A member raises a `SHORTAGE` alarm when its store reaches the quota. Another member's alarm forbids growth until the
 /// alarm is cleared. This member's own alarm forbids growth only while its store is above 90 percent of the quota.
+/// Below that size the alarm can be cleared, and writes need not wait until that has happened.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();

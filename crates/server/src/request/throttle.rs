@@ -33,7 +33,8 @@ pub(super) struct Throttles(RwLock<Current>);
 
 #[derive(Default)]
 struct Current {
-    /// The value of `StoreReader::limits_mark` when `throttles` was built. It changes whenever the limits change.
+    /// The value of `StoreReader::limits_mark` when `throttles` was built. A different value later means that the
+    /// operator's limits have changed.
     mark: u64,
     /// When `throttles` was last rebuilt because the limits had changed.
     since: Option<Instant>,

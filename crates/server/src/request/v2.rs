@@ -105,8 +105,9 @@ impl V2Request {
         Some(self.as_caller(Principal::V2User(user.name.into())))
     }
 
-    /// Authorizes a request that reads or changes the list of members, or the setting that turns v2 auth on. A write
-    /// needs the role root ([`Self::authorize_root`]). A read is checked by [`Self::authorize_page`].
+    /// Authorizes a request for the list of members, or for the setting that turns v2 auth on. A write needs the role
+    /// root ([`Self::authorize_root`]). A read is open to everyone, unless v3 auth is on and v2 auth is off
+    /// ([`Self::authorize_page`]).
     pub(crate) async fn authorize_change(&self) -> Option<Authorized> {
         if self.writes { self.authorize_root().await } else { self.authorize_page().await }
     }

@@ -73,9 +73,9 @@ impl Authorized {
     /// Measures the cost of a write, and adds a margin to get its allowance: the maximum cost with which the apply loop
     /// will accept it. Then waits until the `costly_writes` queue grants a permit for that much work.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // This thread serves many connections, and they all wait while it measures a write. So the connections take
-        // turns (`turns::next`), and the measuring stops at `SHORT_WORK_MAX`. If the write needs more work than that,
-        // it is measured again on a blocking thread.
+        // This thread serves many connections, and they all wait while it estimates the cost of a write. So the
+        // connections take turns (`turns::next`), and the estimate stops when the cost exceeds `SHORT_WORK_MAX`. The
+        // cost of such a heavy write is estimated again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -184,7 +184,9 @@ impl Drop for WorkUnderWay<'_> {
         let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
         let member = self.member.clone();
         runtime.spawn(async move {
-            // `probe_log` replicates a no-op command. Once the no-op is applied, the write is no longer in flight.
+            // The write timed out or was cancelled, but may still be applied. `probe_log` replicates a no-op command.
+            // Once the no-op is applied, the write has been applied or never will be, so its permit can be released.
+            //
             // If the no-op fails, release the permit anyway. Such a failure means that the cluster is not replicating
             // commands, so new writes cannot overload the apply loop.
             let _ = member.probe_log().await;
