@@ -59,7 +59,7 @@ pub struct StoreStats {
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
-    /// Size of the store after compression, plus the size of the saved key index file, in bytes.
+    /// Size of the store after compression, plus the size of the saved key index files, in bytes.
     pub file_bytes: u64,
     /// Number of sealed segment files (no longer appended to) that wait for compression or are being compressed.
     pub pending_compressions: u64,

@@ -37,15 +37,16 @@ const SORT_FACTOR: u64 = 4;
 /// The factor by which a put with `ignore_value` costs more than reading the key's old value. Such a put keeps the old
 /// value, so it must read that value, verify it and write it again.
 const KEEP_FACTOR: u64 = 3;
-/// Maximum number of operations and comparisons in a plain transaction (see `is_plain`). A larger transaction always
-/// has its cost measured before it is proposed.
+/// Maximum number of operations and comparisons in a transaction that is proposed without measuring its cost first (see
+/// `is_plain`). A larger transaction is always measured.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// Extra work that a write's allowance permits on the first attempt, on top of 125 percent of its estimate. The margin
-/// is needed because other clients may create keys after the write is measured and before it is applied.
+/// A margin for the work of a write. On the first attempt, the apply loop accepts 125 percent of the estimated work,
+/// plus this amount. The margin is needed because other clients may create keys after the write is measured and before
+/// it is applied.
 const SPARE_WORK: u64 = 256 << 10;
-/// Sets how many bytes a retried write may store beyond its estimate. Retry `n` may store `SPARE_STORED * 4^n` extra
-/// bytes: 4 KiB, 16 KiB, and so on. The first attempt may store no extra bytes.
+/// A margin for the bytes that a write stores. Retry `n` may store `SPARE_STORED * 4^n` bytes more than estimated:
+/// 4 KiB, 16 KiB, and so on. The first attempt has no such margin.
 const SPARE_STORED: u64 = 1 << 10;
 /// Maximum number of attempts to propose one write. The apply loop refuses a write whose cost has grown beyond its
 /// allowance (its estimate plus margins), and the member then proposes it again. The margins `SPARE_WORK` and

@@ -214,7 +214,8 @@ impl<'a> Applier<'a> {
         }
     }
 
-    /// Calls `run` with a new `Change`, and adds its puts and deletions to the counters.
+    /// Calls `run` with a new `Change`, which writes keys as one revision. Then adds the numbers of puts and deletions
+    /// to the store's statistics.
     fn change<T>(
         &mut self,
         author: &[u8],
@@ -321,7 +322,8 @@ impl<'a> Applier<'a> {
         let named = match digest_round.take(report, members) {
             Verdict::None => return ReplyBody::Done,
             Verdict::Differing(members) => members,
-            // There is no majority. As in etcd, member id 0 stands for the whole cluster.
+            // No digest was reported by a majority, so raise the alarm for the whole cluster. As in etcd, member id 0
+            // stands for the cluster.
             Verdict::Undecidable => vec![0],
         };
 
@@ -510,8 +512,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // `V2Shift` stays allowed. The leader adjusts the clock by which v2 keys expire, and proposes this command to
-        // move all deadlines by the same amount. If an alarm refused the command, the clock would move without the
+        // `V2Shift` stays allowed. When the leader adjusts the clock by which v2 keys expire, it proposes this command
+        // to move all deadlines by the same amount. If an alarm refused the command, the clock would move without the
         // deadlines, and keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)

@@ -67,7 +67,8 @@ pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Optio
     (!writes).then_some(steps)
 }
 
-/// Returns the oldest revision that a range in any branch of a transaction names, if one does.
+/// Returns the oldest revision that a transaction's range requests ask for, in either branch and in nested
+/// transactions. Returns `None` if no range request asks for a specific revision.
 pub(crate) fn oldest_read(request: &TxnRequest) -> Option<i64> {
     let named = request.success.iter().chain(&request.failure).filter_map(|operation| match &operation.request {
         Some(Request::RequestRange(range)) => (range.revision > 0).then_some(range.revision),

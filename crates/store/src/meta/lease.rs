@@ -46,7 +46,8 @@ pub struct Leases {
     ///
     /// No set in the map is empty. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,
-    /// A counter that every grant and renewal of any lease increments. Its value is the latest sequence number.
+    /// The latest sequence number. Each grant or renewal of any lease increments this counter, and the lease takes the
+    /// new value as its `Lease::renewals`.
     count: u64,
 }
 
@@ -68,7 +69,7 @@ impl Leases {
         self.by_id.iter().map(record).collect()
     }
 
-    /// Returns the counter of grants and renewals, whose value is the latest sequence number.
+    /// Returns the number of grants and renewals so far, counted over all leases.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
@@ -111,7 +112,8 @@ impl Leases {
         Ok(self.count)
     }
 
-    /// Records a renewal by giving the lease the next sequence number.
+    /// Records a renewal by giving the lease the next sequence number. An expiry command that carries the old number
+    /// then has no effect.
     pub(crate) fn renew(&mut self, id: i64) -> Result<Renewal, Error> {
         let lease = self.by_id.get_mut(&id).ok_or(Error::LeaseNotFound)?;
         self.count += 1;

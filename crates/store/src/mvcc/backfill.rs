@@ -1,11 +1,15 @@
-//! Loads the older versions of the keys after a start, so that the time of a start does not depend on the history.
+//! Loads the older versions of the keys in the background, so that a long history does not slow down the store's
+//! startup.
 //!
-//! A store with a long history starts from the file `KEYS`, which has the newest version of each key as of some revision,
-//! the *floor*. That is enough for all writes, and for reads at or above the floor. The *backfill* then builds a complete
-//! index from the file `INDEX` and from the footers of the segments, and moves its older versions into the index in use.
+//! The key index is saved in two files. `INDEX` holds all versions of each key, and `KEYS` holds only the newest one. A
+//! store with a long history starts from `KEYS`. The newest revision in that file is called the *floor*. The store can
+//! then apply all writes, and serve reads at or above the floor.
 //!
-//! The writer advances the backfill in its background steps, and compacts nothing until the backfill has ended. Code
-//! that needs a revision below the floor first calls [`Core::load_history`], which does the remaining steps at once.
+//! The *backfill* loads the rest. It builds a second, complete key index from `INDEX` and from the segments' footers,
+//! which list the records of each segment. Then it moves the older versions from that index into the store's own index.
+//!
+//! The apply thread runs the backfill in small steps, and starts no compaction work until the backfill has ended. Code
+//! that needs a revision below the floor first calls [`Core::load_history`], which runs all remaining steps at once.
 
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
@@ -21,54 +25,63 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// The argument of [`Core::load_history`] that asks for all versions, including compacted ones that are not yet pruned.
+/// Pass this revision to [`Core::load_history`] to load all versions. That includes versions below the compact revision
+/// that compaction has not yet removed from the key index.
 pub(crate) const WHOLE_HISTORY: i64 = 0;
-/// The size of the steps of [`Core::load_history`]. Other threads can take the locks between two steps.
+/// The amount of work, counted in bytes, that [`Core::load_history`] does in one step. It releases its locks between
+/// steps, so that other threads can take them.
 const STEP_BYTES: usize = 256 << 10;
-/// A step charges this many bytes against its `bytes_max` for each entry of a footer, and for each key that it moves.
+/// The cost of loading one entry of a segment's footer, or of moving one key's older versions into the key index.
+/// `Core::continue_backfill` charges this many bytes against its `bytes_max` for each.
 const ENTRY_COST_BYTES: usize = 256;
 
-/// The backfill of a store, which any thread may advance. The default is a backfill that has ended.
+/// The progress of the backfill, which loads the older versions of the keys after startup. Any thread may run its next
+/// step. The default value means that nothing is left to load.
 #[derive(Default)]
 pub(crate) struct Backfill {
-    /// The oldest revision that the key index can answer for, or 0 if it has all versions.
+    /// The oldest revision that can be read from the key index so far, or 0 once all versions are loaded.
     floor: AtomicI64,
-    /// The work that is left. A thread that also needs the lock of the state must take this lock first.
+    /// The current stage, or `None` once the backfill has ended. A thread that needs both this lock and the lock of
+    /// `Core::state` must take this one first.
     stage: Mutex<Option<Stage>>,
 }
 
-/// The stages of a backfill, in their order.
+/// The stages of a backfill, in the order in which they run. The first two build a temporary key index that holds all
+/// versions.
 enum Stage {
-    /// The file `INDEX` is being read.
+    /// Reads the saved key index, the file `INDEX`, into a temporary index.
     Importing(Box<IndexReader>, VecDeque<Unread>),
-    /// The footers of the segments that `INDEX` does not cover are being read.
+    /// Adds the segments that the saved key index (the file `INDEX`) does not cover to the temporary index. It reads
+    /// only their footers, which list their records.
     Walking(Box<Walking>),
-    /// The older versions are being moved into the index in use.
+    /// Moves the older versions of the keys from the temporary index into the store's own key index.
     Moving(OlderVersions),
-    /// A file is so damaged that the history cannot be loaded. Every later step fails with the same text.
+    /// The older versions cannot be loaded, because a file is damaged. Every later step returns this same error.
     Failed { path: String, offset: u64, what: String },
 }
 
-/// A segment whose older versions the index in use lacks.
+/// A segment for which the store's key index lacks the older versions of the keys.
 struct Unread {
     segment: Arc<Segment>,
-    /// The segment's entry in the checkpoint from which the store started.
+    /// The description of this segment in the checkpoint from which the store started.
     reference: SegmentRef,
 }
 
-/// A complete index that is being extended by the footers of further segments.
+/// Builds a temporary key index with all versions, by reading the footer of one segment after another. A footer lists
+/// the records of its segment.
 #[derive(Default)]
 struct Walking {
     index: KeyIndex,
-    /// The revision of the newest record so far.
+    /// The revision of the newest record that has been added to `index`.
     last: Revision,
     current: Option<FooterWalk>,
     unread: VecDeque<Unread>,
 }
 
 impl Backfill {
-    /// Creates the backfill of a store that has only the newest versions of the segments in `covered`. `floor` is the
-    /// newest main revision in them, and `saved` is the file `INDEX`, if it is valid.
+    /// Creates a backfill that loads the older versions from the segments in `covered`. At startup, the store loaded
+    /// only each key's newest version from these segments. `floor` is the newest revision in them. `saved` reads the
+    /// saved key index with all versions (the file `INDEX`), and is `None` if that file is missing or invalid.
     pub(crate) fn new(
         floor: i64,
         covered: impl Iterator<Item = (Arc<Segment>, SegmentRef)>,
@@ -82,12 +95,14 @@ impl Backfill {
         Self { floor: AtomicI64::new(floor), stage: Mutex::new(Some(stage)) }
     }
 
-    /// Returns whether the key index cannot yet answer for `revision`. Takes no lock.
+    /// Returns whether a read at `revision` may need older versions that are not yet loaded into the key index. Takes
+    /// no lock.
     pub(crate) fn lacks(&self, revision: i64) -> bool {
         revision < self.floor.load(Acquire)
     }
 
-    /// Ends the backfill, and runs `replace`, which must put a complete index into use. No step runs in between.
+    /// Abandons the backfill because the whole key index is being replaced. `replace` must install an index that holds
+    /// all versions. It runs under the backfill's lock, so no backfill step can touch the new index.
     pub(crate) fn cancel(&self, replace: impl FnOnce()) {
         let mut stage = self.stage.lock();
         replace();
@@ -97,7 +112,8 @@ impl Backfill {
 }
 
 impl Core {
-    /// Returns when the key index can answer for `revision` and all later ones. The caller must hold no lock of the store.
+    /// Blocks until the key index holds the versions needed to read at `revision` or later. If any may be missing, this
+    /// thread runs the rest of the backfill. The caller must not hold any of the store's locks.
     pub(crate) fn load_history(&self, revision: i64) -> Result<(), DiskError> {
         while self.backfill.lacks(revision.max(WHOLE_HISTORY)) {
             self.continue_backfill(STEP_BYTES)?;
@@ -105,7 +121,8 @@ impl Core {
         Ok(())
     }
 
-    /// Does about `bytes_max` bytes of the backfill. Returns false if the backfill had already ended.
+    /// Runs one step of the backfill, with about `bytes_max` bytes of work. Returns false if the backfill had already
+    /// ended before the call.
     pub(crate) fn continue_backfill(&self, bytes_max: usize) -> Result<bool, DiskError> {
         let mut guard = self.backfill.stage.lock();
         let Some(stage) = &mut *guard else { return Ok(false) };
@@ -117,18 +134,20 @@ impl Core {
                 self.backfill.floor.store(0, Release);
             }
             Err(DiskError::Corrupt { path, offset, what }) => {
-                // Without `KEYS`, the next start meets the damage itself, before it serves anything.
+                // Delete `KEYS`, the saved index of only the newest versions. Without that file, the next startup must
+                // load all versions, so it finds the damage before the store serves any request.
                 index_file::remove(&*self.disk, self.state.read().view.folder(), Depth::Newest);
                 *stage = Stage::Failed { path: path.clone(), offset, what: what.clone() };
                 return Err(DiskError::Corrupt { path, offset, what });
             }
-            // A read that merely failed has changed nothing, so the next step repeats it.
+            // An I/O error leaves the backfill unchanged, so the next step retries the same read.
             Err(error) => return Err(error),
         }
         Ok(true)
     }
 
-    /// Does one step, and goes on to the next stage where the step ends one. Returns whether there is more to do.
+    /// Runs one step of the current stage, and switches to the next stage if the current one is finished. Returns
+    /// whether there is more to do.
     fn step_backfill(&self, stage: &mut Stage, entries_max: usize) -> Result<bool, DiskError> {
         match stage {
             Stage::Importing(reader, _) => {
@@ -159,7 +178,9 @@ impl Core {
 }
 
 impl Walking {
-    /// Continues where a completely read `INDEX` ends. Without such a file, the walk begins at the first segment.
+    /// Prepares to read the footers of the segments that the saved key index (the file `INDEX`) does not cover.
+    /// `reader` must have read that file to its end. If `reader` is `None` or the file is damaged, the footers of all
+    /// segments in `unread` will be read.
     fn after(reader: Option<IndexReader>, mut unread: VecDeque<Unread>) -> Self {
         let imported = reader.and_then(|reader| {
             let (covered, main) = (reader.description.fingerprints().len(), reader.description.last_main());
@@ -167,12 +188,14 @@ impl Walking {
         });
         let (index, covered, main) = imported.unwrap_or_default();
 
-        // `INDEX` covers more segments than `KEYS` if it was saved later.
+        // Skip the segments that the saved index `INDEX` covers. `covered` can exceed the length of `unread`, because
+        // `unread` lists only the segments of the file `KEYS`, and `INDEX` may have been saved later than `KEYS`.
         unread.drain(..covered.min(unread.len()));
         Self { index, last: Revision { main, sub: 0 }, current: None, unread }
     }
 
-    /// Opens the next footer, or adds up to `entries_max` of its entries to the index. Returns false after the last one.
+    /// Adds up to `entries_max` entries of the current segment's footer to the index. If no footer is open, opens the
+    /// next segment's footer instead. Returns false once all footers have been read.
     fn step(&mut self, entries_max: usize) -> Result<bool, DiskError> {
         let Self { index, last, current, unread } = self;
         if let Some(walk) = current {

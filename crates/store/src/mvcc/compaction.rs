@@ -114,8 +114,8 @@ impl Compaction {
         !has_unmarked && !log.is_rewriting()
     }
 
-    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
-    /// `compresses` says whether the store compresses its segments.
+    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do. `compresses` says whether
+    /// the store compresses its segments. If so, a rewrite that lacks disk space can wait for compression to free some.
     pub(crate) fn step(
         &mut self,
         core: &Core,

@@ -48,10 +48,11 @@ pub(crate) struct HashRun {
     /// The revision that decides which old records are hashed. A record at or below `compact_revision` is hashed only
     /// if it is its key's current version at `reference`.
     ///
-    /// `reference` normally equals `revision`. There is one exception, which matches etcd: it equals `compact_revision`
-    /// if a compaction at `revision` would keep no record. That happens only if all keys are deleted.
+    /// `reference` normally equals `revision`. To match etcd, it equals `compact_revision` instead if a compaction at
+    /// `revision` would keep no record. That can happen only if no key exists at `revision`.
     reference: i64,
-    /// The unfinished search that determines `reference`, or `None` once `reference` is final.
+    /// The search that chooses the value of `reference`, by checking whether a compaction at `revision` would keep any
+    /// record. It is `None` if no search is needed, or once the search has finished.
     search: Option<Search>,
     old: Vec<Payload>,
     /// The revision of the empty record that a restore with `--bump-revision` wrote to raise the revision. It is `None`
@@ -176,8 +177,8 @@ impl HashRun {
         self.sum = joined(crc32c::crc32c_append(self.sum, &key[..length]), record.checksum, record.length);
     }
 
-    /// Processes and clears `old`, the buffer of records at or below the compact revision. A record is hashed only if
-    /// it is its key's current version at the revision `self.reference`.
+    /// Empties `old`, the buffer of records at or below the compact revision. Adds each record to the hash if it is its
+    /// key's current version at the revision `self.reference`, and drops the others.
     fn add_kept(&mut self, core: &Core) {
         if self.old.is_empty() {
             return;

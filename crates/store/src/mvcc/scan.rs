@@ -31,8 +31,8 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. `in_turns` also
-/// adds a multiple of this number to its estimate of the sort's CPU time.
+/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. The estimate of
+/// such a sort's CPU time also grows with this number.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
@@ -259,7 +259,8 @@ impl<'a> Plan<'a> {
         Version { lease, ..*version }.put_key_value(out, key, &[]);
     }
 
-    /// Returns the bytes of records that the sort must read. Only a sort by value of two or more keys reads any.
+    /// Returns the total size of the records that the sort must read. That is 0 unless two or more keys are sorted by
+    /// value.
     fn sorted_bytes(&self, gathered: &Gathered) -> u64 {
         let lengths = gathered.hits.iter().map(|hit| u64::from(hit.location.length));
         if self.sorts_values() && gathered.hits.len() > 1 { lengths.sum() } else { 0 }
@@ -346,7 +347,9 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
     if request.revision > 0 && core.backfill.lacks(request.revision) {
-        // Loading the history is long work, which only a `LongRange` may do.
+        // The read needs older versions that are still being loaded after startup. Loading them can take long, so a
+        // thread that also serves other requests must not do it. The caller then runs the request as a `LongRange` on
+        // another thread.
         if work_max <= SHORT_WORK_MAX {
             return Err(Stop::Long);
         }
@@ -383,8 +386,8 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
             None => plan.gather(&state, &keys, revision, &mut gathered),
         };
         if gathered.more && counting.is_none() {
-            // The range has more keys than the request's limit. As in etcd, the reply's `count` covers them all, so go
-            // back to the first key and only count.
+            // The range has more keys than the request's limit. As in etcd, the reply's `count` must include the keys
+            // beyond the limit. So walk the range again from its first key, this time only to count.
             counting = Some(0);
             keys = plan.keys.clone();
             continue;

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering::Acquire;
 /// before the pass reaches it.
 pub struct Scrub {
     core: Arc<Core>,
-    /// The check of the segment that is being read.
+    /// The progress of verifying the records of the current segment.
     current: Option<RecordCheck>,
     /// The ids of the segments that the scan has not reached yet.
     unread: VecDeque<u32>,
@@ -40,16 +40,17 @@ impl Scrub {
         Self { core, current: None, unread: unchecked.clone().into(), installs, unchecked }
     }
 
-    /// Checks the metadata of up to `count` more segment files, and repairs any damage. The metadata is a file's name,
-    /// header and footer and, in a compressed file, both copies of the table that locates its records.
+    /// Checks the metadata of up to `count` more segment files. It verifies that each file still exists under its name,
+    /// and repairs a damaged header or footer. In a compressed file, it also repairs the two copies of the table that
+    /// locates the records.
     ///
     /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
     /// saved key index reads no footers.
     pub fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // Errors can be ignored here. A segment that is missing, or has a damaged record, is already marked as
-            // possibly damaged, which leads to its repair. If an I/O call failed, the next scrub tries again.
+            // Errors can be ignored here. If these calls find a missing file or a damaged record, they mark the segment
+            // as suspect, which leads to its repair. If an I/O call fails, the next scrub tries again.
             if let Some(segment) = view.segment(id) {
                 let _ = repair_derived_parts(segment);
                 let _ = segment.check_presence(&*self.core.disk);

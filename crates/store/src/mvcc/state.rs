@@ -69,7 +69,8 @@ impl Alarm {
 
 /// The replicated state that commands change.
 pub(crate) struct State {
-    /// The versions of all keys. Code that reads a revision from before the start must first call [`Core::load_history`].
+    /// The versions of all keys. After startup, the older versions may still be loading. So code that reads at a
+    /// revision from before startup must first call [`Core::load_history`].
     pub(crate) index: KeyIndex,
     pub(crate) view: Arc<SegmentSet>,
     /// The newest revision; an empty store is at 1.
@@ -89,8 +90,8 @@ pub(crate) struct State {
     /// The limits that operators have set, such as request rates or the maximum number of keys under a prefix. Code
     /// that changes them must call [`Core::publish_limits`].
     pub(crate) limits: Limits,
-    /// A summary of the state before the Raft log entry that is being applied. It is `None` between entries. See
-    /// [`State::boundary`].
+    /// While a Raft log entry is being applied, a summary of the state as it was before that entry. It is `None`
+    /// between entries. See [`State::boundary`].
     pub(crate) entry_begun: Option<Boundary>,
     pub(crate) members: Membership,
     pub(crate) feature_level: FeatureLevel,
@@ -120,7 +121,8 @@ pub(crate) struct Core {
     /// The disk that holds the store's files. Only the writer changes which files there are.
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: RwLock<State>,
-    /// Loads the older versions of the keys after a start. Until then, the key index can answer only for recent revisions.
+    /// Loads the older versions of the keys into the key index after startup. Until it has finished, the index can
+    /// serve reads only at recent revisions.
     pub(crate) backfill: Backfill,
     pub(crate) applied_index: AtomicU64,
     pub(crate) revision: AtomicI64,

@@ -92,8 +92,8 @@ pub struct Position {
     pub leases: Vec<LeaseRecord>,
     /// The table of members.
     pub members: Membership,
-    /// The applied index, if the store has installed another member's snapshot and has applied no entry since.
-    /// Otherwise 0.
+    /// Equals `applied_index` if the store has installed another member's snapshot and has applied no entry since;
+    /// otherwise 0. In the first case, this member's Raft log may lack the last applied entry.
     pub received_index: u64,
     /// The cluster's feature level, which every member supports.
     pub feature_level: FeatureLevel,
@@ -124,12 +124,12 @@ pub struct Store {
     pub(crate) is_checkpoint_under_way: bool,
     compaction: Compaction,
     saving: IndexSaving,
-    /// The size of the index file, as of the latest checkpoint.
+    /// The size of the saved key index on disk, in bytes, as of the latest checkpoint.
     index_file_bytes: u64,
     unfinished: Option<Unfinished>,
 }
 
-/// A partly applied entry, whose next command needs a record that cannot be read.
+/// A partly applied log entry. Its next command needs a stored record that is damaged, and waits for the repair.
 struct Unfinished {
     index: u64,
     /// Number of commands that are already applied.
@@ -337,7 +337,8 @@ impl Store {
                 let revision = applier.state.revision;
                 let applied = applier.apply(command, command.id != 0 && wanted(command.id));
                 if let Err(error) = applied {
-                    // The entry can be resumed only if the failed command has not written anything yet.
+                    // The entry can be resumed only if the failed command has written nothing, because a retry runs the
+                    // whole command again. A write would have raised the revision.
                     if matches!(error, DiskError::Corrupt { .. }) && applier.state.revision == revision {
                         self.core.broken(&error);
                         self.unfinished = Some(Unfinished { index, done, outcome, compacted });
@@ -360,7 +361,8 @@ impl Store {
         Ok(outcome)
     }
 
-    /// Waits for the older versions of the keys, if they are not loaded yet and a transaction of the batch may read them.
+    /// Loads the older versions of the keys now, if a transaction in the batch may read at a revision that is not
+    /// loaded yet. That can happen shortly after startup, while the backfill is still loading them in the background.
     fn load_history_for(&self, batch: &CommandBatch) -> Result<(), DiskError> {
         if !self.core.backfill.lacks(WHOLE_HISTORY) {
             return Ok(());
@@ -579,9 +581,9 @@ impl Store {
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let compresses = self.may_compress();
 
-        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction waits until the backfill
-        // has loaded the older versions. It also pauses while the key index is being saved, because it would remove or
-        // move records that the saved index refers to.
+        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction waits until the
+        // backfill has loaded the older versions. Compaction also pauses while the key index is being saved, because it
+        // would remove or move records that the saved index refers to.
         let more = self.delete_file()?
             || self.core.continue_backfill(bytes_max)?
             || self.continue_saving(bytes_max)

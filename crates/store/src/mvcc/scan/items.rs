@@ -31,9 +31,10 @@ pub struct RangeItems {
 /// The position of an item in `RangeItems::parts`.
 #[derive(Clone, Copy, Default)]
 struct Cursor {
-    /// Index of the part.
+    /// Index into `RangeItems::parts`.
     part: usize,
-    /// Index of the location in a `Part::Stored`, or byte offset in a `Part::Ready`.
+    /// Position within the part: an index into the record locations of a `Part::Stored`, or a byte offset into a
+    /// `Part::Ready`.
     place: usize,
 }
 
