@@ -26,7 +26,8 @@ pub(super) struct RevisionSize {
 /// `QUEUED_BYTES_MAX` bounds the memory of queued events.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Number of events that were passed to [`Self::promise`] since the hub's lock was taken.
+    /// Number of events that the hub has offered to watchers since it took its lock. [`Self::promise`] counts them in
+    /// advance, one revision at a time, so the number may be too high.
     promised: usize,
     /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,

@@ -240,11 +240,13 @@ impl WatchHub {
         }
 
         // Each watcher that is still in `together` becomes synced, or waits for its next read. The loop above has
-        // removed the watchers that refused an event, and they already have another stage or are gone.
+        // removed each watcher for which an event could not be queued. Such a watcher is already at another stage, or
+        // was cancelled.
         self.with_quietly(woken, |registry| {
-            // Skip a watcher that needs only revisions after this read, so that it keeps its place in the queue for
-            // reads (`Stage::Near`). But if the read reached the newest revision (`is_end`), no history is left, and
-            // every watcher becomes synced.
+            // The read may have stopped before the first revision that a watcher needs (`near.from`). Leave such a
+            // watcher unchanged, so that it keeps its place among the watchers that wait for a read. The exception is a
+            // read that reached the newest revision (`is_end`): then no history is left, and every watcher becomes
+            // synced.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * DENSE_RATIO >= part.events().len());
@@ -365,8 +367,8 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // If the store is still corrupt, the watcher waits for the repair. Otherwise the repair has finished, and
-            // the watcher retries (next arm).
+            // The watcher needs a broken record. If `is_corrupt` is set, the record is not repaired yet, and the
+            // watcher waits. Otherwise the repair has already finished, and the watcher retries (next arm).
             //
             // A waiting watcher cannot miss its wake-up. The repair first clears the `corrupt` flag, and then takes the
             // registry's lock to wake watchers. We have held that lock since `is_corrupt` was read.
@@ -410,9 +412,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most `BATCH` watchers join the scan per call, and the others join in later calls. The scan must not pass a
-        // revision that those others need, or they could not join it. So this read ends before the lowest such
-        // revision.
+        // At most `BATCH` watchers join the scan per call. A watcher can join only if the scan has not yet passed the
+        // revision that it needs. So if more than `BATCH` watchers could join, end this read just before the revision
+        // that the first remaining watcher needs. That watcher then joins in a later call.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

@@ -128,11 +128,12 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
     Ok(Piece { events, next: to + 1 })
 }
 
-/// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine or
-/// was replaced during the read.
+/// Runs `read`, which reads the changes from revision `from` on. Returns its result, unless the store is in quarantine
+/// or was replaced during the read.
 fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
     let installs = core.installs.load(Acquire);
-    // An event can carry the key's previous value, so the revision before `from` is needed, too.
+    // Shortly after a start, the key index may still lack older versions, so load them first. Include the revision
+    // before `from`, because an event can carry the key's previous value.
     let piece = core.load_history(from.saturating_sub(1)).map_err(Missing::Broken).and_then(|()| read());
     if core.quarantined.load(Acquire) {
         return Err(Missing::Untrusted);

@@ -95,7 +95,7 @@ pub struct WatchSpec {
 pub enum WatchRefused {
     /// The id is in use on this stream.
     DuplicateId,
-    /// The range can hold no key.
+    /// The key range is empty, so no key can ever match it.
     EmptyRange,
     /// The start revision is negative, which etcd reports as compacted. A positive start revision below the compact
     /// revision is not refused: as in etcd, the watcher is created and then ends with [`Delivery::Compacted`].

@@ -22,8 +22,8 @@ pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
 /// all of a revision or none of it, so a revision can overfill the queue. This constant bounds the excess.
 ///
-/// The limit does not apply to the first watcher that gets the revision. Otherwise a larger revision could never be
-/// delivered.
+/// The limit does not apply to the first watcher that gets the revision. Otherwise a revision that is larger than the
+/// limit could never be delivered.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
@@ -236,9 +236,10 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits how long the hub's lock is held. Count each revision against it once per watcher. For a
-        // watcher of a single key, count one event. For a watcher of a range, count all events of the revision. Count
-        // before applying the watcher's filters, because an event that is filtered out takes time as well.
+        // `budget` limits how many events the hub handles while it holds its lock. At the watcher's first event of a
+        // revision, charge for the whole revision: one event if the watcher watches a single key, and all events of the
+        // revision if it watches a range. Charge before applying the watcher's filters, because an event that is
+        // filtered out takes time as well.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -278,8 +279,9 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue is empty or begins with this revision, so the client is keeping up. Without this update, one
-            // huge revision could make the client look as if it had stopped reading, and the hub would drop its queue.
+            // The queue is empty or begins with the revision being added, so record that the client is keeping up.
+            // The hub drops the queue of a client that reads nothing while many bytes are queued (`Budget::is_stale`).
+            // A single huge revision must not trigger that, because the client has had no chance to read it.
             self.moved_at = budget.now();
         }
 

@@ -75,9 +75,9 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache the piece only if the read stopped early, at its limit on bytes or records. A piece that
-                // reaches `to` usually ends at the newest revision, and is not worth caching: later reads will need
-                // newer revisions too.
+                // Cache the piece only if the read stopped before `to`, at its limit on bytes or records. `to` is
+                // usually the newest revision. A piece that ends there is soon outdated, because later reads also need
+                // the revisions that were written in the meantime.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

@@ -1,9 +1,9 @@
 //! The registry of all streams and watchers. It publishes events and moves watchers between stages.
 //!
-//! Everything here runs under the hub's single lock, so no frequent operation may take long. Work on many watchers is
+//! Everything here runs under the hub's single lock, so frequent operations must be short. Work on many watchers is
 //! done in batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. Only rare
-//! events, such as a snapshot or a repair, visit all watchers at once. History is read in [`super::catch_up`], outside
-//! the lock.
+//! operations, such as handling a snapshot or a repair, visit all watchers at once. History is read in
+//! [`super::catch_up`], outside the lock.
 //!
 //! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind gets its history in
 //! one of two ways. The *near queue* serves its watchers in order of arrival. The *shared scan* reads the log once for
@@ -210,8 +210,9 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // At its new stage, the watcher may be offered the same revision again, and that work must count against
-        // `self.budget` again. `Stream::give` counts it only if the revision differs from `visiting`.
+        // Forget which revision the watcher was last offered. At its new stage it may be offered that revision again.
+        // `Stream::give` must then count those events against `self.budget` again, which limits how long the hub's lock
+        // is held. Without this reset, `give` would treat the revision as already counted.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -333,8 +334,8 @@ impl Registry {
                 });
 
                 // From time to time, wake the background thread so that it drops the queues of clients that have
-                // stopped reading (`sweep_stale`). Without such a thread, `wake_history_reader` wakes the stream with
-                // the given id. That is not wanted here, so pass 0, which is never the id of a stream.
+                // stopped reading (`sweep_stale`). The argument names a stream to wake instead if there is no such
+                // thread. No stream should be woken here, so pass 0, which is never the id of a stream.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -375,9 +376,9 @@ impl Registry {
         wasted
     }
 
-    /// Removes from `Lists::synced` the watchers that cannot accept new events, so that `publish` stops visiting them.
-    /// Watchers of closed streams are simply removed. Watchers that have just fallen behind are also suspended
-    /// (`park`).
+    /// Removes two kinds of watchers from `Lists::synced`, so that `publish` stops visiting them: watchers of closed
+    /// streams, and watchers that have just fallen behind. Those that have fallen behind then wait until their stream's
+    /// queue has room (`park`).
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {

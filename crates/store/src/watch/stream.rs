@@ -157,10 +157,10 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // The events cannot be read. `stop_at` either makes the watcher wait for a repair, or ends it
-                        // and returns `Broken`. If `taken.end` is set, `Registry::take` has already removed the
-                        // watcher, so `stop_at` returns `None`. The client must still learn that the watcher has ended,
-                        // so send `Broken` in that case too.
+                        // The events cannot be read. Normally `stop_at` either makes the watcher wait for a repair, or
+                        // ends it and returns `Broken`. But if the watcher had already ended (`taken.end`), it is no
+                        // longer registered, and `stop_at` returns `None`. Send `Broken` in that case too, because the
+                        // client has not yet been told that the watcher has ended.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -176,9 +176,9 @@ impl WatchStream {
 
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // Do not send the reply to the progress request. A watcher's events could not be read, so that watcher has
-            // not reached the revision. Repeat the request instead. If that watcher has ended, the new request may be
-            // answered at once.
+            // The reply to a progress request says that all watchers have all events up to its revision. That would be
+            // false here, because one watcher's events could not be read. So drop the reply and repeat the request. If
+            // the failed watcher has ended, `request_progress` may return a new reply at once.
             Some(_) => deliveries.extend(self.request_progress()),
             None => {}
         }
@@ -197,8 +197,8 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // If the store is still corrupt, the watcher waits for the repair. Otherwise the repair has finished, and
-            // the watcher retries at once.
+            // If `corrupt` is still set, the record is not repaired yet, and the watcher waits. Otherwise the repair
+            // has already finished, and the watcher retries at once.
             //
             // A waiting watcher cannot miss its wake-up. The repair first clears `corrupt`, and then takes the
             // registry's lock to wake watchers. We hold that lock until the watcher is marked as `Stuck`.
@@ -227,8 +227,8 @@ impl Registry {
             match queued.item {
                 Item::Event { event, .. } => {
                     // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
-                    // If no more items are queued for the watcher, it also has all events up to `reached`, the store's
-                    // revision when the watcher last caught up. Then use the higher of the two revisions.
+                    // After the watcher's last queued item, use `reached` instead if that is higher. `reached` is the
+                    // store's revision when the watcher last caught up, so the watcher has all events up to it.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;

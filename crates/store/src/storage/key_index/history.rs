@@ -57,7 +57,8 @@ impl History {
         self.table.append(table);
     }
 
-    /// Puts versions that are older than all others in front. No compaction may have shortened this history yet.
+    /// Inserts the versions in `older` at the front. They must be older than all versions in this history. Call this
+    /// only before the first compaction of this history.
     pub(super) fn prepend(&mut self, mut older: VersionTable) {
         assert_eq!(self.forgotten, 0, "compaction waits until the index has all versions");
         older.append(&self.table);
@@ -74,9 +75,9 @@ impl History {
 
     /// Returns this history without its `forgotten` oldest versions, or `None` if no version remains.
     ///
-    /// Usually the remaining versions are copied, and the caller can free `self` later. The copy is skipped if nothing
-    /// is dropped, or if most of a long history remains. The table is then moved out of `self`, and the dropped
-    /// versions stay in it as unused rows.
+    /// Usually the result is a copy of the remaining versions, and the caller can free `self` later. No copy is made if
+    /// `forgotten` is 0, or if the history is long and most of it remains. In these two cases the result takes over the
+    /// table of `self`, and any dropped versions stay in that table as unused rows.
     pub(super) fn without(&mut self, forgotten: usize) -> Option<Self> {
         let (first, end) = (self.row(forgotten), self.table.len());
         if forgotten == 0 || (end > FEW && first < end / 2) {
@@ -85,7 +86,7 @@ impl History {
         (first < end).then(|| Self::new(self.position.into(), self.table.copy(first..end)))
     }
 
-    /// Appends the versions with these numbers to `out`, as a table.
+    /// Encodes a range of versions as a table and appends it to `out`. In `numbers`, 0 is the oldest version.
     pub(super) fn export(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         self.table.export(self.row(numbers.start)..self.row(numbers.end), out);
     }
@@ -137,8 +138,8 @@ impl Versions<'_> {
         self.range(0..self.len())
     }
 
-    /// Returns the number of versions for which `is_early` is true, by binary search. All of these versions must be
-    /// older than the versions for which it is false.
+    /// Returns the number of versions for which `is_early` is true. This is a binary search, so `is_early` must be true
+    /// for the oldest versions up to some point, and false for all newer ones.
     pub(crate) fn partition_point(self, is_early: impl Fn(&Version) -> bool) -> usize {
         // Most reads want the newest version, so check it before searching the older ones.
         if self.newest.is_none_or(|newest| is_early(&newest)) {

@@ -15,8 +15,8 @@ use std::ops::Range;
 const COLUMNS: usize = 9;
 /// The column of [`Version::lease`].
 const LEASE: usize = 4;
-/// A buffer for one row, with eight bytes for each column. Each number is read and written as a whole `u64`, even if
-/// its column is narrower, so the buffer must be this long for every row.
+/// A buffer for one row, with room for eight bytes per column. Even a row of narrow columns needs the extra room,
+/// because each number is read and written as a whole `u64`, which can reach past the end of the row.
 type PaddedRow = [u8; 8 * COLUMNS];
 
 /// Versions in rows of equal length.
@@ -39,8 +39,8 @@ impl VersionTable {
         self.rows as usize
     }
 
-    /// Returns whether some row may have a lease. If the result is false, no row has one. It can be true although no
-    /// row has a lease, because the lease column keeps its width when leases go away.
+    /// Returns true if any row has a lease. It may also return true after the last such row is gone, because the lease
+    /// column keeps its width.
     pub(super) fn may_have_leases(&self) -> bool {
         self.widths[LEASE] > 0
     }
@@ -146,7 +146,7 @@ impl VersionTable {
         self.rows = rows as u32;
     }
 
-    /// Returns whether another row needs a larger allocation.
+    /// Returns whether adding one more row would require a larger allocation.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.capacity() - self.bytes.len() < self.row_bytes.into()
     }
@@ -166,7 +166,7 @@ impl VersionTable {
     /// Reads what [`Self::export`] wrote. Returns `None` if the bytes are not a valid table.
     pub(super) fn import(reader: &mut Reader<'_>) -> Option<Self> {
         let widths: [u8; COLUMNS] = reader.take(COLUMNS)?.try_into().ok()?;
-        // The first column holds the revision, which is never 0.
+        // The first column holds the revision. A revision is never 0, so that column is at least one byte wide.
         if widths[0] == 0 || widths.iter().any(|&width| width > 8) {
             return None;
         }

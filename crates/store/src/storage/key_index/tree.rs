@@ -25,7 +25,8 @@ const CHILDREN_MAX: usize = 64;
 /// A node splits when its keys total more than this many bytes, even if it has room for more keys. This limits the
 /// bytes that an insertion must move.
 const NODE_KEY_BYTES_MAX: usize = 16 << 10;
-/// An inner node that exceeds `NODE_KEY_BYTES_MAX` splits only if it has at least this many children.
+/// An inner node that exceeds `NODE_KEY_BYTES_MAX` splits only if it has at least this many children. Otherwise one
+/// very long key could split even a node with two children, and the tree would grow needlessly deep.
 const CHILDREN_MIN_TO_SPLIT: usize = 4;
 
 /// A callback that a walk calls with each key and its versions. It returns whether the walk continues.
@@ -48,7 +49,7 @@ impl KeyIndex {
         Self::default()
     }
 
-    /// Returns the number of keys that exist at the head revision, that is, whose newest version is not a deletion.
+    /// Returns the number of keys that currently exist, that is, whose newest version is not a deletion.
     pub fn live(&self) -> u64 {
         self.live
     }
@@ -63,12 +64,13 @@ impl KeyIndex {
         self.versions
     }
 
-    /// Returns how many versions were appended since the index was created or imported.
+    /// Returns how many versions were appended since the index was created or read from the index files.
     pub(crate) fn appended(&self) -> u64 {
         self.appended
     }
 
-    /// Returns how many versions were pruned or relocated since the index was created or imported.
+    /// Returns how many versions compaction has dropped (`prune`) or moved (`relocate`) since the index was created or
+    /// read from the index files.
     pub(crate) fn compacted(&self) -> u64 {
         self.compacted
     }
@@ -97,7 +99,7 @@ impl KeyIndex {
         leaf.keys.search(key).map(|position| leaf.versions(position)).unwrap_or_default()
     }
 
-    /// Counts the keys in the range that exist at the head revision, in O(log n).
+    /// Counts the keys that currently exist in the range, in O(log n). Deleted keys do not count.
     pub fn count_live(&self, range: &KeyRange) -> u64 {
         match &range.end {
             _ if range.is_empty() => 0,
@@ -113,7 +115,7 @@ impl KeyIndex {
         self.walk_wanted(range, Wanted::All, visit);
     }
 
-    /// Works like [`Self::walk`], but skips keys that do not exist at the head revision. Long runs of deleted keys cost
+    /// Works like [`Self::walk`], but skips keys whose newest version is a deletion. Long runs of deleted keys cost
     /// almost nothing, because subtrees without live keys are skipped as a whole.
     pub fn walk_live(&self, range: &KeyRange, visit: &mut Visit<'_>) {
         self.walk_wanted(range, Wanted::Live, visit);
@@ -189,7 +191,8 @@ impl KeyIndex {
         is_moved
     }
 
-    /// Puts versions in front of all versions of a key. The index must have the key, and `older` must not be empty.
+    /// Inserts the versions in `older` before the oldest version of `key`. The index must have the key, and `older`
+    /// must not be empty.
     pub(super) fn prepend(&mut self, key: &[u8], older: VersionTable) {
         self.versions += older.len() as u64;
         let leaf = self.root.leaf_mut(key);
@@ -288,7 +291,7 @@ enum Edge {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     All,
-    /// Only the keys that exist at the head revision.
+    /// Only the keys whose newest version is not a deletion.
     Live,
 }
 
@@ -383,8 +386,9 @@ impl Node {
         }
     }
 
-    /// Adds `leaf`, which has `live` live keys, after the last leaf of this subtree. The leaf is handled like the right
-    /// part of a split. If this node splits as a result, returns its right part, which the parent must add.
+    /// Adds a leaf with `live` live keys after the last leaf of this subtree. The new leaf is passed as a `Split`,
+    /// because its parent inserts it exactly as if the last leaf had split. Returns the node that the caller must
+    /// insert to the right of this one, if there is any.
     fn push_leaf(&mut self, leaf: Split, live: u64) -> Option<Split> {
         let Self::Inner(inner) = self else { return Some(leaf) };
         let last = inner.children.len() - 1;
@@ -578,9 +582,9 @@ impl Inner {
         appended
     }
 
-    /// Handles a split of the child at `position`, by inserting the right part as the next child. If this node becomes
-    /// too large, it splits too, and the call returns its right part. `edge` tells whether the child was the rightmost
-    /// node on its level.
+    /// Inserts `split.right` after the child at `position`, which has just split. If that makes this node too large,
+    /// this node splits too, and its right part is returned. `edge` tells whether the child was the rightmost node on
+    /// its level.
     fn adopt(&mut self, position: usize, split: Split, edge: Edge) -> Option<Split> {
         let right_live = split.right.live();
         self.live[position] -= right_live;

@@ -58,8 +58,9 @@ impl Version {
         let numbers: usize = [self.create_revision, self.main, self.version, self.lease].map(field).iter().sum();
         let value_field = self.location.key_value_bytes().saturating_sub(numbers + field(key.len() as i64) + key.len());
 
-        // The value's protobuf field consists of a tag, the length as a varint, and the value. The tag and the varint
-        // take 2 to 6 bytes together. Try each size, and keep the one that gives a field of `value_field` bytes.
+        // `value_field` is the size of the value's whole protobuf field: a tag, the length as a varint, and the value.
+        // The tag and the varint take 2 to 6 bytes together, depending on the value's length. Try each of these five
+        // sizes, and keep the length whose field has exactly `value_field` bytes.
         let mut lengths = (2..=6).filter_map(|head| value_field.checked_sub(head));
         let value = lengths.find(|&length| field(length as i64) + length == value_field).unwrap_or(0);
         (key.len() + value) as u64

@@ -42,13 +42,14 @@ pub struct RevLog {
     pub(super) active: Option<Active>,
     /// Dead records of each segment in `sealed` and `active`.
     pub(super) dead: BTreeMap<u32, Arc<DeadRecords>>,
-    /// Cached byte counts of the segments. They exclude the length of `active`. They also exclude the new segments that
-    /// a running rewrite has written, until those replace the old segments in the log.
+    /// Cached byte counts of the segments. They exclude the length of `active`. While a rewrite copies live records
+    /// into new segments, the counts also exclude those new segments, until they replace the old ones in the log.
     pub(super) sizes: Sizes,
     pub(super) retired: Vec<Retired>,
     pub(super) leftovers: Leftovers,
     pub(super) rewriting: Option<Rewriting>,
-    /// Ids of segments that a defragmentation selected for rewriting, even if most of their records are live.
+    /// Ids of segments that `defragment` selected to be rewritten without their dead records. Normally a segment is
+    /// rewritten only when more than half of it is dead, but these segments may be mostly live.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
     /// Segments that were sealed since the last sync.
@@ -61,7 +62,8 @@ pub struct RevLog {
     has_failed: bool,
 }
 
-/// The segment that receives new records, and the footer that is being built for it.
+/// The segment that receives new records. `footer` collects the index of its records, which is appended to the file
+/// when the segment is sealed.
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
     pub(super) footer: FooterBuilder,
@@ -88,10 +90,10 @@ pub(super) struct Retired {
 /// segment's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Named {
-    /// The latest checkpoint may list the segment.
+    /// A restart may need the file, because no checkpoint without the segment has been started yet.
     Yes,
-    /// The latest sync omitted the segment from its list for the next checkpoint. That checkpoint is not yet known to
-    /// be durable.
+    /// The newest checkpoint does not list the segment, but is not yet known to be durable. A restart may still use the
+    /// previous checkpoint and need the file.
     NotNext,
     /// A checkpoint without the segment is durable, so no restart needs the file.
     No,
@@ -108,9 +110,9 @@ impl RevLog {
     /// unlisted segments, and calls `entry` with every record that is not dead, in revision order. Without segments,
     /// the log starts empty.
     ///
-    /// For a sealed segment only the footer is read. A broken footer is rebuilt if all records are intact. Any other
-    /// missing or broken data is an error. After an error, the files are unchanged except for such repairs and
-    /// truncations.
+    /// For a sealed segment, only the footer (the index at the end of the file) is read. A broken footer is rebuilt if
+    /// all records are intact. Any other missing or broken data is an error. Before such an error, the call may already
+    /// have rebuilt footers and truncated files, but it has changed nothing else.
     pub fn open(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -154,8 +156,8 @@ impl RevLog {
         Ok(log)
     }
 
-    /// Creates an empty, read-only log as a stand-in for a log that cannot be opened. Its view contains every listed
-    /// segment whose file can be opened, even a damaged one.
+    /// Creates an empty, read-only log as a stand-in for a log that cannot be opened. [`Self::view`] still gives
+    /// readers every segment in `segments` whose file can be opened, even if the file is damaged.
     pub(crate) fn without_records(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -163,8 +165,8 @@ impl RevLog {
         segments: &[SegmentRef],
     ) -> Self {
         let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
-        // Set `has_failed` so that every write fails. The files in the folder belong to the damaged log, and this
-        // stand-in must not change them.
+        // Set `has_failed` so that every write fails. The folder holds the files of the log that could not be opened,
+        // and the empty log that is returned here must not change them.
         Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
     }
 
@@ -233,8 +235,10 @@ impl RevLog {
         self.has_failed = true;
     }
 
-    /// Marks a record that compaction has dropped, so that `open` skips it even if it is still in a file. If a rewrite
-    /// has moved the record and has reported the move to the caller, only the new location needs to be marked.
+    /// Marks a record that compaction has dropped, so that `open` skips it even if it is still in a file.
+    ///
+    /// A record that a rewrite has copied to a new segment has two locations, but needs only one call. Pass the new
+    /// location if the rewrite has already reported it, and the old location otherwise.
     pub fn mark_dead(&mut self, location: Location) {
         // A running rewrite may have copied the record, while the caller still knows only the old location. Mark the
         // copy too. Otherwise a restart could bring back a deleted key: if compaction has dropped both a put and the
@@ -282,8 +286,8 @@ impl RevLog {
         self.sizes.retired_bytes
     }
 
-    /// Records that the checkpoint for the latest sync is durable, and deletes the files that only older checkpoints
-    /// listed.
+    /// Records that the checkpoint that was written after the latest sync is durable. Deletes the files that only older
+    /// checkpoints listed.
     pub fn checkpointed(&mut self) -> Result<(), DiskError> {
         self.release_files();
         while self.delete_file()? {}

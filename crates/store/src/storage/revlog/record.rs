@@ -97,7 +97,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Returns the value for [`Location::author_bytes`].
+    /// Returns how many bytes of the record hold the author, including the length prefix ([`Location::author_bytes`]).
     pub(crate) fn author_bytes(&self) -> u8 {
         (self.payload.start - RECORD_OVERHEAD) as u8
     }
@@ -107,7 +107,8 @@ impl Parts {
         self.payload.start.min(RECORD_OVERHEAD + 1)..self.payload.start
     }
 
-    /// Returns the record with a copy of its payload, so that it does not keep a larger buffer alive.
+    /// Builds a `Record` from the record's `bytes`. The payload and the author are copied, so that the result does not
+    /// keep a large read buffer in memory.
     pub(crate) fn to_record(&self, bytes: &[u8]) -> Record {
         Record {
             revision: self.revision,
