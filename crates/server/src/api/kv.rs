@@ -78,7 +78,11 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
 
     // Looking up one key is fast, but encoding a large value is not. So for a large value, wait until the thread's
     // round-robin scheduler (`turns`) picks this connection.
-    let reply = call.reader().range(request)?;
+    let reply = match call.reader().begin_range(request)? {
+        Ranged::Done(reply) => reply,
+        // Shortly after a start, a read at an old revision has to wait until the store has loaded its history.
+        Ranged::Long(long) => Box::pin(read_long(call, long)).await?.ok_or(Error::Compacted)?,
+    };
     let bytes = reply.items.encoded_bytes();
     if bytes < LARGE_BYTES {
         return Ok(reply);

@@ -67,15 +67,14 @@ pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Optio
     (!writes).then_some(steps)
 }
 
-/// Returns the oldest revision that a transaction's range requests ask for, in either branch and in nested
-/// transactions. Returns `None` if no range request asks for a specific revision.
-pub(crate) fn oldest_read(request: &TxnRequest) -> Option<i64> {
-    let named = request.success.iter().chain(&request.failure).filter_map(|operation| match &operation.request {
-        Some(Request::RequestRange(range)) => (range.revision > 0).then_some(range.revision),
-        Some(Request::RequestTxn(nested)) => oldest_read(nested),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => None,
-    });
-    named.min()
+/// Returns whether a range request in a transaction asks for a specific revision that is not below `compact_revision`.
+/// Both branches and all nested transactions count.
+pub(crate) fn names_revision(request: &TxnRequest, compact_revision: i64) -> bool {
+    request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
+        Some(Request::RequestRange(range)) => range.revision >= compact_revision.max(1),
+        Some(Request::RequestTxn(nested)) => names_revision(nested, compact_revision),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+    })
 }
 
 /// Checks that every step can be executed, and returns the error of the first step that cannot.

@@ -1,9 +1,9 @@
 //! Loads the older versions of the keys in the background, so that a long history does not slow down the store's
 //! startup.
 //!
-//! The key index is saved in two files. `INDEX` holds all versions of each key, and `KEYS` holds only the newest one. A
-//! store with a long history starts from `KEYS`. The newest revision in that file is called the *floor*. The store can
-//! then apply all writes, and serve reads at or above the floor.
+//! The key index is saved in two files. `INDEX` holds all versions of each key, and `KEYS` holds only the newest
+//! version of each key that is not deleted. A store with a long history starts from `KEYS`. The revision at which that
+//! file shows the keys is called the *floor*. The store can then apply writes, and serve reads at or above the floor.
 //!
 //! The *backfill* loads the rest. It builds a second, complete key index from `INDEX` and from the segments' footers,
 //! which list the records of each segment. Then it moves the older versions from that index into the store's own index.
@@ -14,16 +14,15 @@
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::mvcc::state::Core;
-use crate::storage::index_file::{self, IndexReader};
-use crate::storage::key_index::{Depth, KeyIndex, OlderVersions, Version};
+use crate::storage::index_file::IndexReader;
+use crate::storage::key_index::{KeyIndex, OlderVersions, Version};
 use crate::storage::revlog::{FooterWalk, Segment};
 use parking_lot::Mutex;
 use quorate_proto::quoratepb::SegmentRef;
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 /// Pass this revision to [`Core::load_history`] to load all versions. That includes versions below the compact revision
 /// that compaction has not yet removed from the key index.
@@ -32,7 +31,7 @@ pub(crate) const WHOLE_HISTORY: i64 = 0;
 /// steps, so that other threads can take them.
 const STEP_BYTES: usize = 256 << 10;
 /// The cost of loading one entry of a segment's footer, or of moving one key's older versions into the key index.
-/// `Core::continue_backfill` charges this many bytes against its `bytes_max` for each.
+/// A step of the backfill charges this many bytes against its `bytes_max` for each.
 const ENTRY_COST_BYTES: usize = 256;
 
 /// The progress of the backfill, which loads the older versions of the keys after startup. Any thread may run its next
@@ -44,6 +43,8 @@ pub(crate) struct Backfill {
     /// The current stage, or `None` once the backfill has ended. A thread that needs both this lock and the lock of
     /// `Core::state` must take this one first.
     stage: Mutex<Option<Stage>>,
+    /// The number of versions that were read from footers, because the saved key index did not have them.
+    unsaved: AtomicU64,
 }
 
 /// The stages of a backfill, in the order in which they run. The first two build a temporary key index that holds all
@@ -56,8 +57,8 @@ enum Stage {
     Walking(Box<Walking>),
     /// Moves the older versions of the keys from the temporary index into the store's own key index.
     Moving(OlderVersions),
-    /// The older versions cannot be loaded, because a file is damaged. Every later step returns this same error.
-    Failed { path: String, offset: u64, what: String },
+    /// The older versions cannot be loaded, because the files contradict each other. Every later step fails.
+    Failed,
 }
 
 /// A segment for which the store's key index lacks the older versions of the keys.
@@ -87,18 +88,27 @@ impl Backfill {
         covered: impl Iterator<Item = (Arc<Segment>, SegmentRef)>,
         saved: Option<IndexReader>,
     ) -> Self {
+        if floor == 0 {
+            return Self::default();
+        }
+
         let unread = covered.map(|(segment, reference)| Unread { segment, reference }).collect();
         let stage = match saved {
             Some(reader) => Stage::Importing(Box::new(reader), unread),
             None => Stage::Walking(Box::new(Walking { unread, ..Walking::default() })),
         };
-        Self { floor: AtomicI64::new(floor), stage: Mutex::new(Some(stage)) }
+        Self { floor: AtomicI64::new(floor), stage: Mutex::new(Some(stage)), unsaved: AtomicU64::new(0) }
     }
 
     /// Returns whether a read at `revision` may need older versions that are not yet loaded into the key index. Takes
     /// no lock.
     pub(crate) fn lacks(&self, revision: i64) -> bool {
         revision < self.floor.load(Acquire)
+    }
+
+    /// Returns how many loaded versions the saved key index (the file `INDEX`) lacked, and resets that number.
+    pub(crate) fn take_unsaved(&self) -> u64 {
+        self.unsaved.swap(0, Relaxed)
     }
 
     /// Abandons the backfill because the whole key index is being replaced. `replace` must install an index that holds
@@ -116,64 +126,75 @@ impl Core {
     /// thread runs the rest of the backfill. The caller must not hold any of the store's locks.
     pub(crate) fn load_history(&self, revision: i64) -> Result<(), DiskError> {
         while self.backfill.lacks(revision.max(WHOLE_HISTORY)) {
-            self.continue_backfill(STEP_BYTES)?;
+            self.step_backfill(STEP_BYTES)?;
         }
         Ok(())
     }
 
-    /// Runs one step of the backfill, with about `bytes_max` bytes of work. Returns false if the backfill had already
-    /// ended before the call.
-    pub(crate) fn continue_backfill(&self, bytes_max: usize) -> Result<bool, DiskError> {
-        let mut guard = self.backfill.stage.lock();
-        let Some(stage) = &mut *guard else { return Ok(false) };
-
-        match self.step_backfill(stage, (bytes_max / ENTRY_COST_BYTES).max(1)) {
-            Ok(true) => {}
-            Ok(false) => {
-                *guard = None;
-                self.backfill.floor.store(0, Release);
-            }
-            Err(DiskError::Corrupt { path, offset, what }) => {
-                // Delete `KEYS`, the saved index of only the newest versions. Without that file, the next startup must
-                // load all versions, so it finds the damage before the store serves any request.
-                index_file::remove(&*self.disk, self.state.read().view.folder(), Depth::Newest);
-                *stage = Stage::Failed { path: path.clone(), offset, what: what.clone() };
-                return Err(DiskError::Corrupt { path, offset, what });
-            }
-            // An I/O error leaves the backfill unchanged, so the next step retries the same read.
-            Err(error) => return Err(error),
-        }
-        Ok(true)
+    /// Returns whether a read at `revision` must first call [`Self::load_history`]. A compacted revision needs no
+    /// history, because the read is refused. The caller must not hold the state's lock.
+    pub(crate) fn lacks_history(&self, revision: i64) -> bool {
+        self.backfill.lacks(revision) && revision >= self.state.read().compact_revision
     }
 
-    /// Runs one step of the current stage, and switches to the next stage if the current one is finished. Returns
-    /// whether there is more to do.
-    fn step_backfill(&self, stage: &mut Stage, entries_max: usize) -> Result<bool, DiskError> {
-        match stage {
-            Stage::Importing(reader, _) => {
-                let stepped = reader.step(&mut |_, _| {});
-                if stepped != Some(true)
-                    && let Stage::Importing(reader, unread) = mem::replace(stage, Stage::Walking(Box::default()))
-                {
-                    *stage = Stage::Walking(Box::new(Walking::after(stepped.map(|_| *reader), unread)));
-                }
-                Ok(true)
-            }
-            Stage::Walking(walking) => {
-                if !walking.step(entries_max)? {
-                    *stage = Stage::Moving(OlderVersions::of(mem::take(&mut walking.index)));
-                }
-                Ok(true)
-            }
-            Stage::Moving(older) => {
-                let mut state = self.state.write();
-                let what = "the saved newest versions of the keys are not those of the segments";
-                older
-                    .move_into(&mut state.index, entries_max)
-                    .ok_or_else(|| DiskError::corrupt(state.view.folder(), 0, what))
-            }
-            Stage::Failed { path, offset, what } => Err(DiskError::corrupt(path.as_str(), *offset, what.as_str())),
+    /// Runs one step of the backfill as background work. Returns whether the store may have more background work to do.
+    ///
+    /// A damaged file is not an error here, because the store can still serve its current keys. The damage is recorded
+    /// like that of any read, and the backfill pauses. The code that examines the damage then tries to load the history
+    /// again.
+    pub(crate) fn advance_backfill(&self, bytes_max: usize) -> Result<bool, DiskError> {
+        if self.corrupt.load(Acquire) {
+            return Ok(false);
         }
+        match self.step_backfill(bytes_max) {
+            Err(error @ DiskError::Corrupt { .. }) => {
+                self.broken(&error);
+                Ok(false)
+            }
+            stepped => stepped.map(|()| true),
+        }
+    }
+
+    /// Runs one step of the current stage, and switches to the next stage if the current one is finished. If a file
+    /// cannot be read, the step changes nothing, and the next step repeats the read.
+    fn step_backfill(&self, bytes_max: usize) -> Result<(), DiskError> {
+        let entries_max = (bytes_max / ENTRY_COST_BYTES).max(1);
+        let mut stage = self.backfill.stage.lock();
+        if let Some(Stage::Walking(walking)) = &mut *stage {
+            walking.open_footer()?;
+        }
+
+        *stage = match stage.take() {
+            None => None,
+            Some(Stage::Importing(mut reader, unread)) => Some(match reader.step(&mut |_, _| {}) {
+                Some(true) => Stage::Importing(reader, unread),
+                Some(false) => Stage::Walking(Box::new(Walking::after(Some(*reader), unread))),
+                None => Stage::Walking(Box::new(Walking::after(None, unread))),
+            }),
+            Some(Stage::Walking(mut walking)) => Some(match walking.step(entries_max) {
+                Some(true) => Stage::Walking(walking),
+                Some(false) => {
+                    self.backfill.unsaved.store(walking.index.appended(), Relaxed);
+                    Stage::Moving(OlderVersions::of(walking.index))
+                }
+                None => Stage::Failed,
+            }),
+            Some(Stage::Moving(mut older)) => match older.move_into(&mut self.state.write().index, entries_max) {
+                Some(true) => Some(Stage::Moving(older)),
+                Some(false) => None,
+                None => Some(Stage::Failed),
+            },
+            Some(Stage::Failed) => {
+                *stage = Some(Stage::Failed);
+                let what = "segments whose records do not match the saved key index or each other";
+                return Err(DiskError::corrupt(self.state.read().view.folder(), 0, what));
+            }
+        };
+
+        if stage.is_none() {
+            self.backfill.floor.store(0, Release);
+        }
+        Ok(())
     }
 }
 
@@ -194,20 +215,25 @@ impl Walking {
         Self { index, last: Revision { main, sub: 0 }, current: None, unread }
     }
 
-    /// Adds up to `entries_max` entries of the current segment's footer to the index. If no footer is open, opens the
-    /// next segment's footer instead. Returns false once all footers have been read.
-    fn step(&mut self, entries_max: usize) -> Result<bool, DiskError> {
-        let Self { index, last, current, unread } = self;
-        if let Some(walk) = current {
-            if !walk.step(entries_max, last, &mut |entry| _ = index.append(entry.key, Version::from(&entry)))? {
-                *current = None;
-            }
-            return Ok(true);
+    /// Reads the next segment's footer, unless a footer is still open or no segment is left.
+    fn open_footer(&mut self) -> Result<(), DiskError> {
+        if self.current.is_none()
+            && let Some(Unread { segment, reference }) = self.unread.front()
+        {
+            self.current = Some(FooterWalk::begin(segment.clone(), reference)?);
+            self.unread.pop_front();
         }
+        Ok(())
+    }
 
-        let Some(Unread { segment, reference }) = unread.front() else { return Ok(false) };
-        *current = Some(FooterWalk::begin(segment.clone(), reference)?);
-        unread.pop_front();
-        Ok(true)
+    /// Adds up to `entries_max` entries of the open footer to the index. Returns false if no footer is open, and `None`
+    /// if the entries are not in revision order or do not fit their segment.
+    fn step(&mut self, entries_max: usize) -> Option<bool> {
+        let Self { index, last, current, .. } = self;
+        let Some(walk) = current else { return Some(false) };
+        if !walk.step(entries_max, last, &mut |entry| _ = index.append(entry.key, Version::from(&entry))).ok()? {
+            *current = None;
+        }
+        Some(true)
     }
 }

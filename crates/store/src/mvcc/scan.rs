@@ -346,7 +346,7 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
 /// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
-    if request.revision > 0 && core.backfill.lacks(request.revision) {
+    if request.revision > 0 && core.lacks_history(request.revision) {
         // The read needs older versions that are still being loaded after startup. Loading them can take long, so a
         // thread that also serves other requests must not do it. The caller then runs the request as a `LongRange` on
         // another thread.

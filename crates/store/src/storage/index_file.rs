@@ -1,7 +1,7 @@
 //! Copies of the key index on disk, which spare a start from inserting every version of the log one by one.
 //!
-//! There are two files with the same layout. `INDEX` has all versions. `KEYS` has only the newest version of each key,
-//! and exists only for a long history: a start reads it in place of `INDEX`, and loads the rest afterwards.
+//! There are two files with the same layout. `INDEX` has all versions. `KEYS` has only the newest version of each key
+//! that is not deleted. It exists only for a long history: a start reads it in place of `INDEX`, and loads the rest later.
 //!
 //! A file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a
 //! cache: if it is missing or broken, or if a compaction has changed a covered segment, the start builds the index from

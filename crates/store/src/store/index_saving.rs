@@ -17,6 +17,8 @@ use std::io;
 
 /// A file is saved again after one change for this many versions in it.
 const VERSIONS_PER_CHANGE: u64 = 8;
+/// `KEYS` leaves out the deleted keys, but saving it must still skip them. This many count as one version in the file.
+const DELETED_KEYS_PER_VERSION: u64 = 8;
 /// A version that a compaction has pruned or moved counts as this many changes. An appended version only adds itself to
 /// the work of the next start, but a compaction makes the whole file useless.
 const CHANGES_PER_COMPACTED: u64 = 16;
@@ -47,6 +49,10 @@ struct Attempt {
     appended: u64,
     /// The value of [`KeyIndex::compacted`] when the attempt began.
     compacted: u64,
+    /// The number of rewrites of segments before the attempt began.
+    rewrites: u64,
+    /// The number of versions that the file already lacked when the store was opened, as far as `appended` omits them.
+    lacking: u64,
 }
 
 impl Attempt {
@@ -56,7 +62,8 @@ impl Attempt {
 
     /// Returns a weighted count of the changes since the attempt began.
     fn changes(&self, index: &KeyIndex) -> u64 {
-        index.appended() - self.appended + CHANGES_PER_COMPACTED * (index.compacted() - self.compacted)
+        let compacted = index.compacted() - self.compacted;
+        self.lacking + (index.appended() - self.appended) + CHANGES_PER_COMPACTED * compacted
     }
 }
 
@@ -69,8 +76,9 @@ impl IndexSaving {
     }
 }
 
-/// Returns the state of the index files after a start, and the backfill that loads what the start has left out. `source`
-/// is the file that the start has read, and `view` and `references` both list the segments of its checkpoint.
+/// Creates the saving state for a store that was just opened, and the backfill that loads the versions that the store
+/// still lacks. `source` is the index file that the store was loaded from, if any. `view` has the open segments, and
+/// `references` has the checkpoint's description of the same segments.
 pub(super) fn resume(
     disk: &dyn Disk,
     view: &SegmentSet,
@@ -92,27 +100,39 @@ pub(super) fn resume(
 impl Store {
     /// Begins to save a file if enough of the index has changed. Returns whether it did. The backfill must have ended.
     pub(super) fn begin_saving_if_due(&mut self) -> bool {
+        self.saving.all.lacking += self.core.backfill.take_unsaved();
         self.saving.written.is_none() && self.due_file().is_some_and(|depth| self.begin_saving(depth))
     }
 
     fn due_file(&self) -> Option<Depth> {
         let (index, minimum) = (&self.core.state.read().index, self.versions_worth_saving());
-        let has_changed =
-            |attempt: &Attempt, versions: u64| attempt.changes(index) >= (versions / VERSIONS_PER_CHANGE).max(minimum);
-        if index.versions() >= minimum && has_changed(&self.saving.all, index.versions()) {
-            return Some(Depth::All);
+        // A file covers only sealed segments, so changes that are all in the active segment would leave it the same.
+        let sealed = self.log.view().ordered().len().saturating_sub(1);
+        let has_changed = |attempt: &Attempt, versions: u64| {
+            let is_same = attempt.covered.len() == sealed && attempt.compacted == index.compacted();
+            !is_same && attempt.changes(index) >= (versions / VERSIONS_PER_CHANGE).max(minimum)
+        };
+        let is_all_due = index.versions() >= minimum && has_changed(&self.saving.all, index.versions());
+        if !self.is_history_long(index) {
+            return is_all_due.then_some(Depth::All);
         }
 
-        // Even the smallest compaction makes `KEYS` useless, and a start would then have to read the whole history.
-        let is_outdated =
-            |attempt: &Attempt| attempt.compacted < index.compacted() || has_changed(attempt, index.keys());
-        (self.is_history_long(index) && self.saving.newest.as_ref().is_none_or(is_outdated)).then_some(Depth::Newest)
+        // Even the smallest compaction makes `KEYS` invalid, and a start would then have to read the whole history. So
+        // an invalid `KEYS` is replaced first. One that is only behind waits for `INDEX`, which is due less often.
+        let is_valid =
+            |newest: &&Attempt| (newest.compacted, newest.rewrites) == (index.compacted(), self.log.rewrites);
+        let weight = index.live() + (index.keys() - index.live()) / DELETED_KEYS_PER_VERSION;
+        match self.saving.newest.as_ref().filter(is_valid) {
+            None => Some(Depth::Newest),
+            Some(_) if is_all_due => Some(Depth::All),
+            Some(newest) => has_changed(newest, weight).then_some(Depth::Newest),
+        }
     }
 
-    /// Returns whether the older versions are so many that a start should not wait for them.
+    /// Returns whether the older versions and the deletions are so many that a start should not wait for them.
     fn is_history_long(&self, index: &KeyIndex) -> bool {
         self.core.backfill.lacks(WHOLE_HISTORY)
-            || index.versions() - index.keys() >= index.keys().max(self.versions_worth_saving())
+            || index.versions() - index.live() >= index.live().max(self.versions_worth_saving())
     }
 
     /// Does one step of saving a file. Returns false if none is being saved.
@@ -182,8 +202,8 @@ impl Store {
 
         let (attempt, is_long) = {
             let index = &self.core.state.read().index;
-            let attempt = Attempt { covered: Vec::new(), appended: index.appended(), compacted: index.compacted() };
-            (attempt, self.is_history_long(index))
+            let (appended, compacted, rewrites) = (index.appended(), index.compacted(), self.log.rewrites);
+            (Attempt { appended, compacted, rewrites, ..Attempt::default() }, self.is_history_long(index))
         };
         if !is_long {
             // A start prefers `KEYS`, which would fall ever further behind.

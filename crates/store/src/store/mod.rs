@@ -11,7 +11,7 @@ pub mod salvage;
 pub mod seed;
 
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
-use crate::apply::txn::oldest_read;
+use crate::apply::txn::names_revision;
 use crate::apply::{AppliedCompaction, Applier};
 use crate::auth::AuthView;
 use crate::error::{DiskError, Error};
@@ -361,17 +361,19 @@ impl Store {
         Ok(outcome)
     }
 
-    /// Loads the older versions of the keys now, if a transaction in the batch may read at a revision that is not
-    /// loaded yet. That can happen shortly after startup, while the backfill is still loading them in the background.
+    /// Loads the older versions of the keys now, if they are still missing after a start and a transaction in the batch
+    /// reads at a specific revision. Even a recent revision needs them, because the cost of such a read includes the
+    /// deleted keys, and every member must compute the same cost.
     fn load_history_for(&self, batch: &CommandBatch) -> Result<(), DiskError> {
         if !self.core.backfill.lacks(WHOLE_HISTORY) {
             return Ok(());
         }
-        let read = batch.commands.iter().filter_map(|command| match &command.operation {
-            Some(Operation::Txn(request)) => oldest_read(request),
-            _ => None,
+
+        let compact_revision = self.core.state.read().compact_revision;
+        let reads_history = batch.commands.iter().any(|command| {
+            matches!(&command.operation, Some(Operation::Txn(request)) if names_revision(request, compact_revision))
         });
-        read.min().map_or(Ok(()), |revision| self.core.load_history(revision))
+        if reads_history { self.core.load_history(WHOLE_HISTORY) } else { Ok(()) }
     }
 
     /// Returns whether an entry is only partly applied, because a command needs a record that cannot be read. Until the
@@ -581,11 +583,14 @@ impl Store {
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let compresses = self.may_compress();
 
-        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction waits until the
-        // backfill has loaded the older versions. Compaction also pauses while the key index is being saved, because it
-        // would remove or move records that the saved index refers to.
+        // Compaction needs the older versions of the keys, so it waits until they are loaded.
+        if self.core.backfill.lacks(WHOLE_HISTORY) {
+            return self.core.advance_backfill(bytes_max);
+        }
+
+        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction pauses while the key
+        // index is being saved. It must pause, because it would remove or move records that the saved index refers to.
         let more = self.delete_file()?
-            || self.core.continue_backfill(bytes_max)?
             || self.continue_saving(bytes_max)
             || self.compaction.step(&self.core, &mut self.log, bytes_max, compresses)?
             || self.begin_saving_if_due();

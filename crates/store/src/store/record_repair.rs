@@ -63,11 +63,11 @@ impl StoreReader {
     /// in batches.
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
-        if self.core.state.read().view.suspects().any(|segment| segment.is_beyond_repair()) {
-            return Examined::TooMany;
-        }
-
-        if self.core.load_history(WHOLE_HISTORY).is_err() {
+        let view = self.core.state.read().view.clone();
+        let is_beyond_repair = view.suspects().any(|segment| segment.is_beyond_repair());
+        drop(view);
+        // The history is loaded in any case, because compaction waits for it, and it has paused at the damage.
+        if self.core.load_history(WHOLE_HISTORY).is_err() || is_beyond_repair {
             return Examined::TooMany;
         }
 

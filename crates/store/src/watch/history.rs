@@ -83,11 +83,10 @@ fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
 /// `RECORDS_MAX` records, it completes the current revision and stops.
 pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, from, || {
-        check(core, from)?;
         let view = core.state.read().view.clone();
         let piece = scan(core, &view, from, to, bytes_max)?;
 
-        // Check again: a compaction to a revision after `from` may have removed records during the scan.
+        // A compaction to a revision after `from` may have removed records during the scan.
         check(core, from)?;
         Ok(piece)
     })
@@ -134,7 +133,9 @@ fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>
     let installs = core.installs.load(Acquire);
     // Shortly after a start, the key index may still lack older versions, so load them first. Include the revision
     // before `from`, because an event can carry the key's previous value.
-    let piece = core.load_history(from.saturating_sub(1)).map_err(Missing::Broken).and_then(|()| read());
+    let piece = check(core, from)
+        .and_then(|()| core.load_history(from.saturating_sub(1)).map_err(Missing::Broken))
+        .and_then(|()| read());
     if core.quarantined.load(Acquire) {
         return Err(Missing::Untrusted);
     }

@@ -5,12 +5,13 @@ use crate::member::{Member, RAISE, compact, history, put, text};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, Cost, HistoryRequest, RecordsRequest};
 use quorate_store::apply::outcome::ReplyBody;
-use quorate_store::error::{DiskError, Error};
+use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
+use quorate_store::reader::Ranged;
 use quorate_store::store::record_repair::Examined;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec};
 use quorate_testing::SeededRandom;
@@ -50,13 +51,16 @@ fn txn(operations: Vec<Request>) -> TxnRequest {
 fn write_and_read(member: &mut Member, revision: i64) -> String {
     let write = Request::RequestPut(PutRequest { key: "other".into(), ..PutRequest::default() });
     let read = Request::RequestTxn(txn(vec![Request::RequestRange(range("key/", "key0", revision))]));
-    let (operation, allowance) = (Operation::Txn(txn(vec![write, read])), Cost { work: 1 << 28, stored: 1 << 20 });
-    let command = Command { id: 1, operation: Some(operation), allowance: Some(allowance), ..Command::default() };
+    let reply = answer_to(member, Operation::Txn(txn(vec![write, read])), Cost { work: 1 << 28, stored: 1 << 20 });
+    let ReplyBody::Txn(answer) = reply.unwrap() else { panic!("a transaction gets the reply of one") };
+    format!("{:?}", answer.into_response().unwrap())
+}
 
+fn answer_to(member: &mut Member, operation: Operation, allowance: Cost) -> Result<ReplyBody, Error> {
+    let command = Command { id: 1, operation: Some(operation), allowance: Some(allowance), ..Command::default() };
     let (index, batch) = (member.store.reader().applied_index() + 1, CommandBatch { commands: vec![command] });
     let outcome = member.store.apply_commands(index, 1, batch.encode_to_vec().into(), &|_| true).unwrap();
-    let ReplyBody::Txn(answer) = outcome.replies.into_iter().next().unwrap().1.unwrap().body else { panic!() };
-    format!("{:?}", answer.into_response().unwrap())
+    outcome.replies.into_iter().next().unwrap().1.map(|reply| reply.body)
 }
 
 fn watch(member: &Member, range: KeyRange, start_revision: i64) -> String {
@@ -74,8 +78,11 @@ fn watch(member: &Member, range: KeyRange, start_revision: i64) -> String {
     format!("{:?}", events.collect::<Vec<Bytes>>())
 }
 
-/// Every way to learn something about old versions. The number is a revision.
-const QUESTIONS: [(&str, fn(&mut Member, i64) -> String); 11] = [
+/// Asks a store about a revision, and returns its answer as text.
+type Question = fn(&mut Member, i64) -> String;
+
+/// Every way to learn something about old versions.
+const QUESTIONS: [(&str, Question); 11] = [
     ("range", |member, revision| format!("{:?}", member.keys_at(revision).unwrap())),
     ("key", |member, revision| {
         format!("{:?}", member.store.reader().range(&range("key/007", "", revision)).unwrap().items.decode())
@@ -115,9 +122,17 @@ fn without_index_files(member: &Member) -> Member {
 #[test]
 fn a_start_reads_no_more_for_ten_times_the_history() {
     let bytes_read = [4, 40].map(|versions| {
-        let mut random = SeededRandom::new(1);
-        let puts = (0..versions * 500).map(|number| put(format!("key/{}", number % 500), text(&mut random, 600), 0));
-        let mut member = Member::with(&[RAISE].into_iter().chain(puts).collect::<Vec<_>>(), 128 << 10);
+        // A third of the history consists of keys that were put once and deleted, as locks and events are.
+        let (mut random, mut log) = (SeededRandom::new(1), vec![RAISE]);
+        for number in 0..versions * 500 {
+            log.push(put(format!("key/{}", number % 500), text(&mut random, 600), 0));
+            if number % 4 == 0 {
+                let key = Bytes::from(format!("lock/{number}"));
+                let deletion = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+                log.extend([put(key, "", 0), Operation::DeleteRange(deletion)]);
+            }
+        }
+        let mut member = Member::with(&log, 128 << 10);
         member.compress().unwrap();
         assert!(member.compressed().len() > 2 * versions);
 
@@ -256,12 +271,77 @@ fn a_history_that_cannot_be_loaded_is_never_served_in_part() {
 
     member.disk.flip_bit(&path, 100, 0);
     let mut damaged = member.copy().unwrap();
-    for _ in 0..2 {
-        assert_eq!(damaged.keys_at(500), Err(Error::Corrupt));
-        assert!(matches!(damaged.store.maintain(STEP_BYTES), Err(DiskError::Corrupt { .. })));
-    }
+    while damaged.store.maintain(STEP_BYTES).unwrap() {}
+    assert!(damaged.store.reader().corrupt_reason().unwrap().contains(&path));
+    assert_eq!(damaged.keys_at(500), Err(Error::Corrupt));
     assert_eq!(damaged.store.reader().examine(), Examined::TooMany);
-    assert!(damaged.copy().is_err_and(|error| error.to_string().contains(&path)), "the next start refuses");
+
+    // A member without others goes on with its current keys, also after the next start.
+    damaged.apply(put("new", "value", 0)).unwrap();
+    let current = damaged.keys_at(0).unwrap();
+    damaged.store.close().unwrap();
+    let restarted = Member::open(damaged.disk, SEGMENT_BYTES).unwrap();
+    assert_eq!((restarted.keys_at(0), restarted.keys_at(500)), (Ok(current), Err(Error::Corrupt)));
+}
+
+#[test]
+fn a_file_that_is_unreadable_only_for_a_moment_is_whole_again() {
+    let mut sound = Member::with(&history(13, 600, 3_000), 16 << 10);
+    sound.settle();
+    sound.compress().unwrap();
+    sound.disk.overwrite(INDEX, b"");
+    let (mut member, path) = (sound.copy().unwrap(), &sound.compressed()[0]);
+    let flip_directories = |member: &Member| {
+        let length = member.disk.contents(path).unwrap().len();
+        [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(path, byte, 0));
+    };
+
+    flip_directories(&member);
+    while member.store.maintain(STEP_BYTES).unwrap() {}
+    assert!(member.store.reader().corrupt_reason().is_some());
+
+    flip_directories(&member);
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.assert_same(&sound, "readable again");
+}
+
+#[test]
+fn a_compacted_revision_is_refused_without_loading_the_history() {
+    let mut log = history(14, 1_500, 100);
+    log.insert(400, compact(200));
+    let mut member = long(&log).copy().unwrap();
+    let before = member.disk.bytes_read();
+
+    assert_eq!(member.keys_at(100), Err(Error::Compacted));
+    member.apply(Operation::Txn(txn(vec![Request::RequestRange(range("key/007", "", 100))]))).unwrap();
+    assert_eq!(member.disk.bytes_read(), before);
+    assert!(matches!(member.store.reader().begin_range(&range("key/007", "", 200)), Ok(Ranged::Long(_))));
+}
+
+#[test]
+fn a_member_that_has_just_started_refuses_the_same_costly_writes() {
+    let member = long(&history(15, 1_500, 100));
+    let read = Request::RequestRange(range("key/", "key0", member.store.reader().revision()));
+    let operation = Operation::Txn(txn(vec![
+        read,
+        Request::RequestPut(PutRequest { key: "other".into(), ..PutRequest::default() }),
+    ]));
+    let cost = member.store.reader().cost(&operation, u64::MAX, &|_| None).unwrap();
+
+    for (work, fits) in [(cost.work, true), (cost.work - 1, false)] {
+        let mut started = member.copy().unwrap();
+        assert_eq!(answer_to(&mut started, operation.clone(), Cost { work, ..cost }).is_ok(), fits);
+    }
+}
+
+#[test]
+fn a_start_saves_no_file_again() {
+    let mut member = long(&history(16, 1_500, 100));
+    member.settle();
+    let mut restarted = member.copy().unwrap();
+    let before = restarted.disk.operations();
+    while restarted.store.maintain(STEP_BYTES).unwrap() {}
+    assert_eq!(restarted.disk.operations(), before);
 }
 
 #[test]

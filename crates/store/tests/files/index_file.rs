@@ -11,7 +11,7 @@ const SEGMENT_BYTES: u32 = 4 << 10;
 
 fn saved(log: &[Operation]) -> Member {
     let mut member = Member::with(log, SEGMENT_BYTES);
-    member.maintain().unwrap();
+    member.settle();
     member
 }
 
@@ -92,7 +92,7 @@ fn a_small_compaction_of_a_short_history_is_saved_only_when_the_store_is_closed(
 
 #[test]
 fn a_broken_or_foreign_file_is_ignored() {
-    let member = saved(&history(3, 300, 100));
+    let member = saved(&history(3, 170, 100));
     let contents = member.disk.contents(PATH).unwrap();
     let flipped = (0..contents.len()).step_by(29).map(|byte| {
         let mut flipped = contents.clone();
@@ -100,7 +100,7 @@ fn a_broken_or_foreign_file_is_ignored() {
         flipped
     });
     let cut = [0, 8, contents.len() / 2, contents.len() - 8].map(|length| contents[..length].to_vec());
-    let foreign = [history(4, 300, 100), history(3, 600, 100)].map(|log| saved(&log).disk.contents(PATH).unwrap());
+    let foreign = [history(4, 170, 100), history(3, 600, 100)].map(|log| saved(&log).disk.contents(PATH).unwrap());
 
     for (number, wrong) in flipped.chain(cut).chain(foreign).enumerate() {
         member.disk.overwrite(PATH, &wrong);
@@ -138,11 +138,12 @@ fn a_scrub_repairs_the_footer_that_a_start_did_not_read() {
 }
 
 #[test]
-fn the_file_counts_in_the_size_on_disk() {
-    let member = saved(&history(8, 300, 100));
+fn the_files_count_in_the_size_on_disk() {
+    let member = saved(&history(8, 600, 100));
     for mut member in [member.copy().unwrap(), member] {
         while member.store.maintain(5_000).unwrap() {}
         let stats = member.store.reader().stats();
-        assert_eq!(stats.file_bytes - stats.disk_bytes, member.disk.contents(PATH).unwrap().len() as u64);
+        let lengths = [PATH, KEYS].map(|path| member.disk.contents(path).unwrap().len() as u64);
+        assert_eq!(stats.file_bytes - stats.disk_bytes, lengths.iter().sum());
     }
 }

@@ -26,7 +26,7 @@ const ITEM_VERSIONS_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Depth {
     All,
-    /// Only the newest version, so the export has no history items.
+    /// Only the newest version, so the export has no history items. A key whose newest version is a deletion is left out.
     Newest,
 }
 
@@ -78,6 +78,9 @@ impl Export {
             *count = versions.partition_point(&is_included);
             if (1..versions.len()).contains(count) {
                 newest.set(position, versions.get(*count - 1));
+            }
+            if self.depth == Depth::Newest && newest.get(position).is_deletion() {
+                *count = 0;
             }
         }
 

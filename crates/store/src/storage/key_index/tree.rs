@@ -79,6 +79,12 @@ impl KeyIndex {
     ///
     /// Panics unless `version` is newer than all versions of the key, because changes arrive in revision order.
     pub fn append(&mut self, key: &[u8], version: Version) -> Option<Version> {
+        self.appended += 1;
+        self.insert(key, version)
+    }
+
+    /// Works like [`Self::append`], but does not count the version in [`Self::appended`].
+    pub(super) fn insert(&mut self, key: &[u8], version: Version) -> Option<Version> {
         let appended = self.root.append(key, version, Edge::Right);
         if let Some(split) = appended.split {
             self.root = Node::above(mem::take(&mut self.root), split);
@@ -86,7 +92,6 @@ impl KeyIndex {
 
         self.live = changed(self.live, appended.live_change);
         self.versions += 1;
-        self.appended += 1;
         if appended.previous.is_none() {
             self.keys += 1;
         }
@@ -198,11 +203,6 @@ impl KeyIndex {
         let leaf = self.root.leaf_mut(key);
         let position = leaf.keys.search(key).expect("the caller has found the key");
         leaf.history_mut(position).prepend(older);
-    }
-
-    /// Adds to the count that [`Self::appended`] returns.
-    pub(super) fn count_appended(&mut self, versions: u64) {
-        self.appended += versions;
     }
 
     /// Takes the tree apart, and returns its leaves in the order of the keys.

@@ -14,11 +14,13 @@
 
 use super::directory::{Directory, HEAD_BYTES};
 use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
-use super::unreadable::{lost, read_unless_lost};
+use super::unreadable::{is_bad_block, lost, read_unless_lost};
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{DiskFile, read_exact_at};
 use std::cell::RefCell;
 use std::io;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use zstd_safe::DCtx;
 
@@ -34,14 +36,16 @@ pub(super) struct CompressedFile {
     segment_bytes: u32,
     /// The length that the file has if it is complete.
     file_bytes: u64,
-    /// The directory, once it has been read. It is `None` if both copies are broken.
-    directory: OnceLock<Option<Directory>>,
+    /// The directory, once it has been read.
+    directory: OnceLock<Directory>,
+    /// Whether the latest attempt to read the directory found both copies broken. Reads then fail at once.
+    is_lost: AtomicBool,
 }
 
 impl CompressedFile {
     pub(super) fn new(file: Arc<dyn DiskFile>, directory: Directory) -> Self {
         let (segment_bytes, file_bytes) = (directory.segment_bytes, directory.file_bytes());
-        Self { file, segment_bytes, file_bytes, directory: OnceLock::from(Some(directory)) }
+        Self { file, segment_bytes, file_bytes, directory: OnceLock::from(directory), is_lost: false.into() }
     }
 
     /// Opens a file and reads its directory. Returns `None` if neither copy of the directory is intact.
@@ -60,24 +64,31 @@ impl CompressedFile {
             Directory::announced_bytes(&head) == u32_at(&tail, 0)
                 && Directory::announced_segment_bytes(&head) == segment_bytes
         });
-        Ok(is_complete.then(|| Self { file, segment_bytes, file_bytes, directory: OnceLock::new() }))
+        Ok(is_complete.then(|| Self {
+            file,
+            segment_bytes,
+            file_bytes,
+            directory: OnceLock::new(),
+            is_lost: false.into(),
+        }))
     }
 
     /// Returns the directory, and reads it first if necessary. A read that merely failed is repeated by the next call.
     fn directory(&self) -> io::Result<&Directory> {
-        let known = match self.directory.get() {
-            Some(known) => known,
-            None => {
-                let read = read_directory(&*self.file)?;
-                self.directory.get_or_init(|| read.filter(|directory| directory.segment_bytes == self.segment_bytes))
+        if self.directory.get().is_none() && !self.is_lost.load(Relaxed) {
+            match read_directory(&*self.file)?.filter(|directory| directory.segment_bytes == self.segment_bytes) {
+                Some(directory) => _ = self.directory.set(directory),
+                None => self.is_lost.store(true, Relaxed),
             }
-        };
-        known.as_ref().ok_or_else(|| lost("both directories of the compressed file are broken"))
+        }
+        self.directory.get().ok_or_else(|| lost("both directories of the compressed file are broken"))
     }
 
-    /// Returns whether a read has found both copies of the directory broken. Nothing in the file can be read then.
+    /// Returns whether both copies of the directory are broken, so that nothing in the file can be read. This reads them
+    /// again, because a disk may report bad blocks for only a moment.
     pub(super) fn is_lost(&self) -> bool {
-        matches!(self.directory.get(), Some(None))
+        self.is_lost.store(false, Relaxed);
+        self.directory().is_err_and(|error| is_bad_block(&error))
     }
 
     /// Returns the length of the segment before compression.

@@ -180,10 +180,10 @@ impl FooterWalk {
     /// Reads the footer. A damaged footer is first rebuilt from the records.
     pub(crate) fn begin(segment: Arc<Segment>, reference: &SegmentRef) -> Result<Self, DiskError> {
         let is_complete = segment.written() == reference.length;
-        let footer = if is_complete { read_footer(&segment)? } else { None };
-        let footer = match footer {
-            Some(footer) => footer,
-            None => rebuild_footer(&segment, reference)?,
+        let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
+            Ok(Some(footer)) => footer,
+            Ok(None) | Err(DiskError::Corrupt { .. }) => rebuild_footer(&segment, reference)?,
+            Err(error) => return Err(error),
         };
 
         let dead = Deaths::of(&segment, reference)?;

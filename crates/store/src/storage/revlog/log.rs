@@ -52,6 +52,8 @@ pub struct RevLog {
     /// rewritten only when more than half of it is dead, but these segments may be mostly live.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
+    /// Number of rewrites that have replaced segments since the log was opened.
+    pub(crate) rewrites: u64,
     /// Segments that were sealed since the last sync.
     pub(super) unsynced: Vec<Arc<Segment>>,
     pub(super) uncompressed: Uncompressed,
@@ -181,6 +183,7 @@ impl RevLog {
             retired: Vec::new(),
             leftovers: Leftovers::default(),
             rewriting: None,
+            rewrites: 0,
             loose: BTreeSet::new(),
             next_id: 1,
             sizes: Sizes::default(),

@@ -251,7 +251,7 @@ impl Segment {
         &self.condition
     }
 
-    /// Returns whether the file is known to be so damaged that replacing single records cannot repair it.
+    /// Returns whether the file is so damaged that replacing single records cannot repair it. This may read the file.
     pub(crate) fn is_beyond_repair(&self) -> bool {
         self.condition.is_foreign() || self.compressed().is_some_and(|file| file.is_lost())
     }
