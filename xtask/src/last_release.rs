@@ -12,7 +12,7 @@ const COMMIT: &str = "286ceb7";
 
 /// The workspace cannot reuse these crates, because it has other versions or features of them. Optimising them would take minutes.
 const UNOPTIMISED: &str = "quorate-store quorate-node crypto-bigint ecdsa elliptic-curve h2 hyper hyper-util nix object_store p256 p384 \
-                           p521 primeorder reqwest rustls tonic tower-http tracing-subscriber";
+                           p521 primeorder rcgen reqwest rustls tonic tower-http tracing-subscriber x509-parser";
 
 /// Its server, under etcd's name.
 pub(crate) fn program() -> PathBuf {
