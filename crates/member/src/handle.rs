@@ -39,8 +39,8 @@ use tokio::sync::{Notify, oneshot, watch};
 const CALL_MS: u64 = 5_000;
 /// Minimum time that a command or read waits for a leader, in ms.
 const LEADERLESS_MS_MIN: u64 = 5_000;
-/// A call stops waiting for a leader this many ms before it would time out. So the client gets the error "no leader"
-/// instead of a timeout. A call still waits for at least `LEADERLESS_MS_MIN`.
+/// Margin between the end of a call's wait for a leader and the call's timeout, in ms. The wait ends first, so that the
+/// client gets the error "no leader" instead of a timeout. The wait is never shorter than `LEADERLESS_MS_MIN`.
 const LEADERLESS_MARGIN_MS: u64 = 2_000;
 /// Minimum interval between two scans for callers that have timed out, in ms.
 const EXPIRY_INTERVAL_MS: u64 = 100;
@@ -204,8 +204,9 @@ impl MemberHandle {
 
     /// Sends this client thread's queued commands to the node, in batches. Runs forever on each client thread.
     ///
-    /// The first command of a batch wakes this task. Tokio first runs the tasks that were already runnable, and these
-    /// may add more commands. So a burst of calls locks the node's mailbox and wakes the node only once.
+    /// The first command of a batch wakes this task. Before this task runs, Tokio runs the tasks that were woken
+    /// earlier, and these may add more commands. So a burst of calls costs only one lock of the node's mailbox and one
+    /// wake-up of the node.
     pub async fn run_gathering(self) {
         let mut commands = Vec::new();
         loop {
@@ -351,7 +352,7 @@ impl MemberHandle {
         noted: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
-        // Submit the command outside the `async` block, so that the future does not have to store it and stays small.
+        // Submit the command outside the `async` block. The future then does not hold the command, and stays small.
         let mut submitted = self.submit(connection, noted, command);
         async move {
             // Match by reference, because moving the value would make the future larger.
@@ -481,8 +482,8 @@ impl MemberHandle {
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
     }
 
-    /// Replicates a no-op command. If that succeeds, no earlier command of this member is still in flight: each one has
-    /// been applied, or will never be.
+    /// Replicates a no-op command. Success proves that the outcome of every earlier command of this member is final:
+    /// the command has been applied, or it never will be.
     pub async fn probe_log(&self) -> Result<(), CallError> {
         // The no-op is a default `AlarmRequest`, which only lists the alarms. Every release understands that command,
         // and etcd's health checks use it too.

@@ -4,10 +4,10 @@
 //! Posting takes one short lock, and wakes the node thread only if it sleeps. Each turn takes the whole content at
 //! once.
 //!
-//! The mailbox has no overall limit, because each source is bounded. The tables in `waiting` bound local commands,
-//! reads and lease requests. Once the messages from peers reach [`PEER_BYTES_MAX`], the member pauses reading from the
-//! peers' connections. The remaining inputs are infrequent, or report on work that the node itself has requested, such
-//! as a write to the log.
+//! The mailbox has no overall limit, because each source is bounded:
+//! - The tables in `waiting` bound local commands, reads and lease requests.
+//! - When the messages from peers reach [`PEER_BYTES_MAX`], the member pauses reading from the peers' connections.
+//! - Other inputs are infrequent, or report on work that the node has requested, such as a write to the log file.
 
 use parking_lot::Mutex;
 use quorate_node::api::Input;
@@ -82,11 +82,11 @@ impl Mailbox {
         }
     }
 
-    /// Records whether reads or commands in the node wait for the store to apply more entries. If they do,
-    /// [`Self::post_quietly`] wakes the node thread.
+    /// Records whether the node has reads or commands that wait for the store to apply more entries. While this flag is
+    /// set, [`Self::post_quietly`] wakes the node thread.
     ///
-    /// The node thread sets this flag before it sleeps. An input that was posted before the flag was set is not missed,
-    /// because the thread never falls asleep while the mailbox holds an input.
+    /// An input that is posted just before the flag is set causes no wake-up, but it is not missed: the node thread
+    /// sets the flag first, and then sleeps only if the mailbox is empty.
     pub fn set_awaits_applied(&self, awaits: bool) {
         self.state.lock().awaits_applied = awaits;
     }
@@ -146,8 +146,8 @@ impl Mailbox {
         let found = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
         std::mem::swap(&mut state.inputs, &mut turn.inputs);
         std::mem::swap(&mut state.commands, &mut turn.commands);
-        // Append instead of swapping, because `turn.given_up` may already hold ids. Those ids alone do not end the wait
-        // in `take`, which then calls this method again with the same `turn`.
+        // `take` may call this method several times with the same `turn`, so `turn.given_up` may already hold ids.
+        // Append to them, because a swap would move them back into the mailbox.
         turn.given_up.append(&mut state.given_up);
         state.peer_bytes = 0;
         turn.is_stopped = state.is_stopped;

@@ -335,8 +335,8 @@ impl Waiting {
     /// Stops further reads from sharing the read-index request `ticket`. The node thread calls this just before it
     /// starts to process the request.
     ///
-    /// Once the read index is chosen, newer writes can complete. A read that begins after such a write must see it, so
-    /// that read needs a new read index.
+    /// Sharing the request any longer would allow stale reads. For example, the read index is chosen, then a put
+    /// completes, and then a new read begins. That read must see the put, so it needs a newer read index.
     pub fn close_read_group(&self, ticket: u64) {
         let mut reads = self.reads.lock();
         if reads.open == Some(ticket) {

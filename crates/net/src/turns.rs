@@ -27,12 +27,13 @@ use tokio::sync::oneshot;
 /// polls its sockets after each round, so connections would read and write in smaller batches.
 const ROUND_BYTES: u64 = 1 << 20;
 
-/// Replaces `ROUND_BYTES` while one connection floods the member and another has a light load. A call on the lightly
-/// loaded connection then waits only about as long as it takes to build one piece of a long reply (see [`next_piece`]).
+/// The size of one round while one connection floods the member and another has a light load. It is much smaller than
+/// `ROUND_BYTES`, so that calls on the lightly loaded connection wait less. A round then takes about as long as
+/// building one piece of a long reply (see [`next_piece`]).
 const CROWDED_ROUND_BYTES: u64 = 32 << 10;
 
-/// Work counts as expensive, and goes through the fair scheduler ([`next`]), if it takes at least as long as building a
-/// reply of this size. Smaller work costs less than the fixed overhead of a call.
+/// Threshold for expensive work, such as building a reply of at least this size. Expensive work goes through the fair
+/// scheduler ([`next`]). Smaller work skips it, because such work costs less than the fixed overhead of a call.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 thread_local! {
@@ -44,15 +45,16 @@ pub fn are_taken() -> bool {
     TURNS.with(|turns| turns.are_taken())
 }
 
-/// Waits until this thread's scheduler lets `connection` do expensive work, such as building a large reply. The caller
-/// must then do the work and report its size to [`made`] before the caller's next `await`.
+/// Waits until this thread's scheduler lets `connection` do expensive work, such as building a large reply. After the
+/// wait, do the work and report its size to [`made`], with no `await` in between.
 pub fn next(connection: u32) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next(connection))
 }
 
-/// Like [`next`], but for a long reply that is built in several pieces. Set `is_begun` for each piece after the first.
-/// The caller then goes ahead of the other waiting callers of its connection, because its half-built reply occupies
-/// memory and is of no use to the client yet.
+/// Like [`next`], but for a long reply that is built in several pieces.
+///
+/// Set `is_begun` for each piece after the first. It puts the caller at the front of its connection's queue. Finishing
+/// a half-built reply comes first, because that reply occupies memory and is of no use to the client yet.
 pub fn next_piece(connection: u32, is_begun: bool) -> impl Future<Output = ()> + Send + use<> {
     TURNS.with(|turns| turns.next_in_line(connection, is_begun))
 }

@@ -5,11 +5,11 @@
 //! its own write.
 //!
 //! A checkpoint starts after `CHECKPOINT_BYTES` of changes, after `--snapshot-count` entries, or when background work
-//! needs a checkpoint to continue. A `--snapshot-count` below `CHECKPOINT_ENTRIES_MIN` is raised to that minimum.
-//! etcd's tests set the flag to 1, which would otherwise cost a useless fsync for every entry.
+//! needs a checkpoint to continue.
 //!
-//! A separate thread (`checkpoints`) writes the checkpoint. The apply thread waits for it only if another
-//! `UNSAVED_BYTES_MAX` of changes accumulate in the meantime. This bounds how much of the log a restart has to replay.
+//! A separate thread (`checkpoints`) writes the checkpoint while the apply thread continues. If `UNSAVED_BYTES_MAX` of
+//! new changes accumulate before the checkpoint is written, the apply thread waits for it. This bounds how much of the
+//! log a restart has to replay.
 
 use crate::board::CallError;
 use crate::mailbox::Mailbox;
@@ -39,23 +39,25 @@ use tokio::sync::oneshot;
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// If this many bytes change while a checkpoint is being written, the apply thread waits for the checkpoint.
 const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
-/// Files that a compaction has made obsolete can be deleted only after a checkpoint. When their total size exceeds
-/// this, a checkpoint starts even though the compaction is still running.
+/// Limit for the total size of the files that a compaction has made obsolete. These files can be deleted only after a
+/// checkpoint. So above this limit, a checkpoint starts without waiting for the compaction to finish.
 const RETIRED_BYTES: u64 = 256 << 20;
-/// Lower limit for `--snapshot-count`. Other triggers can still cause a checkpoint after fewer entries.
+/// Lower limit for `--snapshot-count`, the number of entries after which a checkpoint starts. etcd's tests set the flag
+/// to 1. Without this limit, every entry would then cost a useless fsync.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
 /// Idle time after which the apply thread checks whether the store has background work, such as compaction.
 const QUIET: Duration = Duration::from_millis(20);
-/// The memory of compacted versions is returned to the operating system in portions, with this pause between them. In a
-/// virtual machine, returning it all at once would delay every call: the guest kernel reports freed memory to the host,
-/// and blocks for about a millisecond per megabyte while it does so.
+/// Pause between two portions of memory that are returned to the operating system after a compaction.
+///
+/// In a virtual machine, returning all the memory at once would delay every call. The guest kernel reports freed memory
+/// to the host, and blocks for about a millisecond per megabyte while it does so.
 const GIVE_BACK_PAUSE: Duration = Duration::from_millis(100);
 /// After a compaction, memory is returned to the operating system in portions of at least this size.
 const GIVE_BACK_BYTES_MIN: usize = 512 << 10;
-/// After a compaction, memory is returned to the operating system in portions. Each portion is the remaining amount
-/// divided by this number, but at least `GIVE_BACK_BYTES_MIN`. So a large amount is returned faster.
+/// Sets how fast memory is returned to the operating system after a compaction. Each portion is the memory still to be
+/// returned divided by this number, but at least `GIVE_BACK_BYTES_MIN`.
 const GIVE_BACK_PIECES: usize = 1_800;
-/// While many entries are applied in a row, the replies to their callers are sent whenever this many have accumulated.
+/// Batch size for replies. Once this many are ready, the apply thread sends them before it applies more entries.
 const ANSWERS_MAX: usize = 512;
 
 /// The state of the apply thread.
@@ -84,12 +86,12 @@ pub(crate) struct ApplyThread {
     pub compaction: Option<CompactionRun>,
     /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
-    /// Whether, at the last check, the disk was too full to rewrite the store's files after a compaction. The warning
-    /// about a full disk is logged only when this changes to true.
+    /// Whether the last check found the disk too full to rewrite the store's files after a compaction. This flag keeps
+    /// the warning about a full disk from being logged at every check.
     pub lacks_room: bool,
     /// Paces the steps of the store's background work, such as compaction.
     pub pace: Pace,
-    /// Earliest time at which the next portion of the memory of compacted versions is returned to the operating system.
+    /// Earliest time at which `give_back` may return more memory to the operating system.
     pub give_back_next: Instant,
 }
 
@@ -184,7 +186,7 @@ impl ApplyThread {
         }
     }
 
-    /// Returns when the thread must wake up for background work, or `None` if it can sleep until the next task.
+    /// Returns the thread's next wake-up time for background work, or `None` if it can sleep until the next task.
     fn wakes_at(&self, upkeep: Upkeep) -> Option<Instant> {
         let upkeep_at = match upkeep {
             Upkeep::Nothing => None,
@@ -195,8 +197,8 @@ impl ApplyThread {
         upkeep_at.into_iter().chain(give_back_at).min()
     }
 
-    /// Returns one portion of the memory of compacted versions to the operating system. Does nothing until
-    /// `GIVE_BACK_PAUSE` has passed since the previous portion.
+    /// Frees one portion of the memory that compacted versions still occupy, so that the operating system gets it back.
+    /// Does nothing if the previous portion was freed less than `GIVE_BACK_PAUSE` ago.
     fn give_back(&mut self) {
         let spent_bytes = self.apply_loop.store.spent_bytes();
         if spent_bytes == 0 {
@@ -254,9 +256,10 @@ impl ApplyThread {
         upkeep
     }
 
-    /// Replies to the callers that wait for a defragmentation, and tells them whether the disk had room to rewrite all
-    /// files that needed it. Logs a warning if the disk is too full. Does nothing if the disk is full only until an
-    /// earlier rewrite has freed its space.
+    /// Replies to the callers that wait for a defragmentation. If the disk is too full to rewrite some of the store's
+    /// files, the reply says so, and a warning is logged.
+    ///
+    /// If the lack of space is only temporary (`Shortage::Passing`), does nothing, and the callers keep waiting.
     fn report_rewritten(&mut self) {
         let lacks_room = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
@@ -422,9 +425,9 @@ impl ApplyThread {
     /// Updates the peer connections to match the member table. If the previous table is given in `before`, also logs
     /// the differences.
     ///
-    /// If this member itself was removed from the cluster, this method does not stop it, because the other members may
-    /// still need it for a quorum. It keeps running at least until a peer confirms the removal (see `peer`), which
-    /// proves that the peer has applied the removal too.
+    /// If this member was removed from the cluster, it keeps running for now, because the others may still need it for
+    /// a quorum. It waits for a peer to confirm the removal (see `peer`). That confirmation proves that the peer has
+    /// applied the removal too.
     fn follow_members(&self, before: Option<&[Member]>) {
         let reader = self.apply_loop.store.reader();
         let members = reader.members();

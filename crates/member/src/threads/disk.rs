@@ -1,8 +1,8 @@
-//! The disk thread owns the files of the write-ahead log. It makes the node's writes durable by group commit: all
-//! writes that wait share one fsync.
+//! The disk thread owns the files of the write-ahead log. It appends the node's log entries and Raft state to them.
+//! All waiting appends share one fsync (group commit).
 //!
-//! [`Input::Persisted`] is posted in order, and only after a successful fsync. The first failure ends the process, so
-//! nothing is written after it.
+//! After each successful fsync, the thread reports to the node with [`Input::Persisted`]. These reports are in the
+//! order of the appends. A failed write or fsync ends the process, so nothing is written after a failure.
 
 use crate::mailbox::Mailbox;
 use crate::shutdown::or_die;
@@ -14,9 +14,9 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of writes that share one fsync.
+/// Maximum number of appends to the log (`DiskTask::Persist`) that share one fsync.
 const BATCH_MAX: usize = 256;
-/// A warning is logged if a write and its fsync take longer than this. etcd has the same threshold.
+/// A warning is logged if a write to the log file and its fsync take longer than this. etcd has the same threshold.
 const SYNC_EXPECTED_MAX: Duration = Duration::from_secs(1);
 
 /// A request to the disk thread.
@@ -82,7 +82,7 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbo
             mailbox.post(Input::Persisted { number });
         }
 
-        // Before truncating the log, tell it which entries a backup still needs, so that it keeps their files.
+        // Call `hold` before `truncate`, so that truncation keeps the log files that a backup still needs.
         if let Some((from, bytes_max)) = hold {
             or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }

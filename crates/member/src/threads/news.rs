@@ -10,8 +10,8 @@ use std::time::Instant;
 impl ApplyThread {
     fn notify_node(&mut self, input: Input) {
         match input {
-            // This input advances the clock that decides when keys of etcd's v2 API expire. It is frequent, because
-            // changes to v2 keys carry a timestamp. It is not urgent, so it need not wake the node.
+            // `V2Time` advances the clock by which keys of etcd's v2 API expire. Changes to v2 keys carry a timestamp,
+            // so this input is frequent. It is not urgent, so avoid waking the node for it.
             Input::V2Time(time_ns) => {
                 self.peers.config().cluster_clock.follow_v2(Instant::now(), time_ns);
                 self.mailbox.post_quietly(input);

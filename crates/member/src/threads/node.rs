@@ -28,9 +28,9 @@ use std::time::{Duration, Instant};
 /// process that resumes after a long suspension would run all missed ticks, and conclude that its peers are gone.
 const TICKS_MAX: u32 = 3;
 
-/// Number of ticks by which a follower may postpone its next tick after a message from its leader. This saves timer
-/// wake-ups, because the leader's next message normally wakes the follower sooner. The delay is safe because it is
-/// shorter than an election timeout.
+/// Longest time, in ticks, that a follower may sleep past its next tick after a message from its leader. The leader's
+/// next message normally wakes the follower within this time, so the tick needs no wake-up of its own. The delay is
+/// safe because it is shorter than an election timeout.
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
 /// The state of the node thread.
@@ -58,9 +58,9 @@ impl NodeThread {
         let mut next_tick = Instant::now() + self.tick;
         // Id of the leader if that is another member, or else 0.
         let mut leader = 0;
-        // Whether the previous iteration received a message from the leader. If so, the thread sleeps past its next
-        // tick, by at most `LED_TICKS` ticks, and handles that tick when the leader's next message wakes it. So an idle
-        // follower wakes only for each heartbeat, and not also for each tick.
+        // Whether the previous iteration received a message from the leader. If so, the next tick may be up to
+        // `LED_TICKS` ticks late, so that it can be handled together with the leader's next message. An idle follower
+        // then wakes only for heartbeats.
         let mut heard_leader = false;
 
         loop {

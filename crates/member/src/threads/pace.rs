@@ -1,8 +1,9 @@
 //! Paces background work, such as compaction, to keep the delay for client calls small.
 //!
-//! The work runs in short steps, because a caller that arrives during a step has to wait until the step ends. While
-//! callers are active, the thread rests after each step. On a machine with few cores, the rests let other threads run.
-//! They also keep the working thread from using up its time slice just before a caller needs it.
+//! The work runs in short steps, because a caller that arrives during a step has to wait until the step ends.
+//!
+//! While callers are active, the thread pauses after each step. On a machine with few cores, this lets other threads
+//! run. Without the pauses, the thread could also use up its CPU time slice and be preempted just as a caller arrives.
 //!
 //! [`Pace`] only computes when the next step may start and how large it may be. The thread that has the work runs the
 //! steps.
@@ -38,7 +39,8 @@ impl Pace {
         self.step_bytes
     }
 
-    /// Returns when the next step of background work may start, provided that no caller waits.
+    /// Returns the earliest start time of the next step of background work. Waiting callers go first, so the step may
+    /// start later (see [`Self::is_overdue`]).
     pub(crate) fn next(&self) -> Instant {
         self.next
     }
@@ -60,8 +62,8 @@ impl Pace {
 
     /// Records a finished step of background work, and adjusts the step size so that a step takes about `STEP`.
     ///
-    /// While callers are active, each step is followed by a pause as long as the step itself. So the work slows down on
-    /// a busy machine: if other threads preempt a step, both the step and its pause take longer.
+    /// While callers are active, each step is followed by a pause as long as the step itself. On a busy machine, other
+    /// threads preempt the step, so the step and its pause both get longer, and the background work slows down.
     pub(crate) fn stepped(&mut self, began: Instant, now: Instant) {
         let took = now - began;
         if took > 2 * STEP {

@@ -1,8 +1,10 @@
 //! Reads gRPC messages from a request body, and decodes and frames messages.
 //!
-//! The reader checks the announced length of a message before it reads the content, and allocates only as bytes arrive.
-//! So a large announced length alone costs no memory. A client's message counts against the memory bounds from its
-//! first byte until the last slice of it is dropped. The same holds for its decompressed form.
+//! The reader checks the length in a message's frame header before it reads the content. It allocates memory only as
+//! bytes arrive, so a large length in the header costs nothing by itself.
+//!
+//! A client's message counts against the memory limit for requests from the arrival of its first byte until the last
+//! `Bytes` that refers to it is dropped. A decompressed copy of the message also counts until it is dropped.
 
 use crate::grpc::gzip;
 use crate::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
@@ -45,8 +47,8 @@ pub struct MessageReader<B> {
     may_be_packed: bool,
     /// Received bytes that are not consumed yet. Empty while a message is being assembled in `partial`.
     buffered: Bytes,
-    /// Buffer for a message that arrives in pieces. Most messages arrive whole, so the buffer is boxed to keep the
-    /// reader small. It never holds more than the length in the frame header plus the piece that completes the message.
+    /// Buffer for a message that arrives in pieces. It is boxed to keep the reader small, since most messages arrive
+    /// whole. It holds at most that one message, plus any later bytes that arrive in the message's last piece.
     partial: Option<Box<BytesMut>>,
     /// The connection that is charged for the memory of the messages.
     connection: Option<Opened>,
@@ -267,8 +269,9 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
             return if is_packed { self.inflate(&message).map(Some) } else { Ok(Some(message)) };
         };
 
-        // Count the message against the memory limit for requests. Also count the received bytes after it, because they
-        // may stay buffered for long: the server takes no further messages while the client leaves its replies unread.
+        // Count the message against the memory limit for requests. Also count the bytes that follow it in `buffered`,
+        // because they may stay there for a long time: if the client does not read its replies, the server stops taking
+        // messages from this reader.
         let message = connection.keep_request(message).ok_or(NO_ROOM)?;
         if self.buffered.is_empty() || self.is_unary {
             self.buffered = Bytes::new();

@@ -37,8 +37,10 @@ struct Begun {
 }
 
 impl Arriving {
-    /// Reserves a total of `bytes` of memory for a partly received request. Returns false if that would exceed the
-    /// memory limit for requests. If `this` is `None`, it is filled with a new permit, and `ARRIVAL_TIMEOUT` starts.
+    /// Grows the memory reservation of a partly received request to `bytes` in total. Returns false if that would
+    /// exceed the memory limit for requests.
+    ///
+    /// `this` is `None` until the request's first reservation succeeds. That reservation also starts `ARRIVAL_TIMEOUT`.
     pub fn hold(this: &mut Option<Self>, connection: &Opened, bytes: usize) -> bool {
         if let Some(Self(begun)) = this {
             return begun.held.grow_to(bytes);
