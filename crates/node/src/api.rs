@@ -184,12 +184,13 @@ pub enum Input {
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is unreadable, or its data differs from that of most members. The store applies no more entries until
-    /// a copy of another member's store replaces it (see [`crate::apply`]). If the cluster has no other member, the
-    /// broken store stays in use instead.
+    /// The store is unreadable, or its data differs from that of most members. What happens depends on the cluster:
+    /// - If there are other members, the store applies no more entries, and waits to be replaced with a copy of another
+    ///   member's store (see [`crate::apply`]).
+    /// - If this is the only member, the broken store stays in use.
     StoreBroken,
-    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`]. It applies only to
-    /// a cluster of one member, where a broken store stays in use.
+    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`]. It occurs only in a
+    /// cluster of one member. In a larger cluster, a broken store is replaced instead.
     StoreWhole,
     /// The records that are currently broken (have a wrong checksum). The node should fetch intact copies from other
     /// members. An empty list means that no record needs repair. The driver reports the list again after each

@@ -1,17 +1,18 @@
 //! The apply loop: applies committed entries to the store in order, and schedules all other work on the store between
 //! them.
 //!
-//! [`ApplyLoop`] owns the store. It takes a [`Task`], answers with a [`Step`] for its driver, and reports results as
-//! [`News`]. The driver is the code that calls the loop: the apply thread of a server, or the simulator. The driver
-//! transfers snapshots and writes checkpoints, and the node asks other members for repairs.
+//! [`ApplyLoop`] owns the store. Its *driver* is the code that calls it: the apply thread of a server, or the
+//! simulator. The driver passes in a [`Task`], carries out the [`Step`] that the loop returns, and collects the results
+//! as [`News`]. The driver also transfers snapshots and writes checkpoints. Asking other members for repairs is the
+//! node's job.
 //!
-//! Tasks run in the order in which they arrive, unless the store is damaged:
+//! Tasks run in the order in which they arrive, unless the store is damaged. There are two such cases:
 //!
-//! - The loop *stalls* when an entry needs a broken record and is only partly applied. Until the record is repaired,
-//!   the store is not checkpointed or sent, and no other entry is applied. Only tasks that deal with the damage, and
-//!   [`Task::AtOnce`], overtake the waiting entry.
-//! - The store goes into *quarantine* when it cannot be trusted. It applies no more entries, and is never
-//!   checkpointed or sent again. Committed entries wait in memory for the store that replaces it.
+//! - The loop *stalls* when an entry is partly applied and needs a broken record. Until the record is repaired, only
+//!   [`Task::AtOnce`] and the tasks that deal with the damage may run. So the store applies no other entry, and makes
+//!   no checkpoint or snapshot.
+//! - The store goes into *quarantine* when it cannot be trusted. From then on, it applies no entry and makes no
+//!   checkpoint or snapshot. Committed entries wait in memory until another member's store replaces it.
 
 #[cfg(test)]
 mod tests;
@@ -153,17 +154,19 @@ pub(crate) fn apply_to(
 
 /// The state of the apply loop.
 pub struct ApplyLoop<W> {
-    /// The store. While [`Self::is_at_rest`] is false, the store may be damaged or hold a partly applied entry. Code
-    /// outside the loop must then change the store only to carry out a [`Step`].
+    /// The store. Code outside the loop may change it only while [`Self::is_at_rest`] is true, or to carry out a
+    /// [`Step`]. At other times, the store may be damaged or hold a partly applied entry.
     pub store: Store,
     own_id: u64,
     /// Committed entries that are not applied yet.
     entries: VecDeque<CommittedEntry>,
     /// Index of the last fully applied entry, if it has not been reported to the node yet.
     reached: Option<u64>,
-    /// Why the store cannot be trusted: it is damaged, or its data differs from that of most members. While this field
-    /// is set, the loop applies no entries. [`Self::conclude`] clears the field, and then either pauses the loop until
-    /// the damage is repaired or quarantines the store.
+    /// The description of a problem that [`Self::apply`] has just found: the store is damaged, or its data differs from
+    /// that of most members.
+    ///
+    /// The field is set only briefly, until [`Self::conclude`] decides whether to wait for a repair or to quarantine
+    /// the store. No entry is applied in the meantime.
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
@@ -205,9 +208,10 @@ impl<W> ApplyLoop<W> {
         self.is_stalled
     }
 
-    /// Returns whether the store may be compacted and checkpointed. That is not allowed while the store is in
-    /// quarantine, or while an entry is partly applied. It is also not allowed after [`Self::apply`] has found that the
-    /// store cannot be trusted, until [`Self::conclude`] has acted on that.
+    /// Returns whether the store may be compacted and checkpointed. Returns `false` in these cases:
+    /// - The store is in quarantine.
+    /// - A partly applied entry waits for the repair of a broken record.
+    /// - [`Self::apply`] has found a problem with the store, and [`Self::conclude`] has not handled it yet.
     pub fn is_at_rest(&self) -> bool {
         !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
     }
@@ -235,8 +239,9 @@ impl<W> ApplyLoop<W> {
         } else if let Some(reason) = reader.corrupt_reason()
             && !self.has_others()
         {
-            // The store has a damaged file, and there is no other member to repair it from. If all records that the
-            // store still needs are readable, no data is lost, and `renew` makes compaction move them to new files.
+            // The store has a damaged file, and no other member exists that could repair it. But the damage may affect
+            // only records that the store no longer needs (`Whole`). Then no data is lost, and `renew` makes compaction
+            // move the needed records to new files.
             match reader.examine() {
                 Examined::Whole => self.store.renew(),
                 Examined::Wanted(_) | Examined::TooMany => self.found_broken(reason),
@@ -328,8 +333,10 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Forwards the relevant parts of an entry's outcome to the node. Also stops the loop if the outcome shows that
-    /// this member's digest (the hash of its data) differs from the majority's, unless this is the only member.
+    /// Forwards the relevant parts of an entry's outcome to the node.
+    ///
+    /// The outcome may also show that this member's digest (the hash of its data) differs from the majority's. In that
+    /// case this method stops the loop, unless the cluster has no other member.
     fn report_outcome(&mut self, outcome: &Outcome) {
         if let Some((index, digest)) = outcome.digest_asked {
             self.notify_node(Input::DigestAsked { index, digest });
@@ -350,7 +357,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Takes the index of the last fully applied entry. Returns `None` if there is nothing new to report to the node.
+    /// Returns the index of the last fully applied entry, for the driver to report to the node. Further calls return
+    /// `None` until the loop has processed more entries.
     pub fn take_reached(&mut self) -> Option<u64> {
         self.reached.take()
     }
@@ -360,9 +368,11 @@ impl<W> ApplyLoop<W> {
         self.doubt.as_deref()
     }
 
-    /// Acts on any damage that [`Self::apply`] found. If a broken record interrupted an entry, the loop pauses until
-    /// that record is repaired. For any other damage, the store goes into quarantine. The driver calls this after it
-    /// has sent the results of the successfully applied entries to their callers.
+    /// Handles the problem that [`Self::apply`] found with the store, if there was one:
+    /// - If a broken record interrupted an entry, the loop pauses until that record is repaired.
+    /// - For any other problem, the store goes into quarantine.
+    ///
+    /// The driver first sends the results of the successfully applied entries to their callers, and then calls this.
     pub fn conclude(&mut self) {
         let Some(reason) = self.doubt.take() else { return };
         if self.store.is_unfinished() {
@@ -383,8 +393,8 @@ impl<W> ApplyLoop<W> {
             return self.quarantine(reason);
         }
 
-        // The damage that was just reported cannot be repaired. But the store may have other damaged files whose live
-        // records are all readable. `renew` makes compaction move those records to new files.
+        // The reported damage cannot be repaired. But other files may be damaged only in records that the store no
+        // longer needs. `renew` makes compaction move the needed records out of those files.
         self.store.renew();
         if !std::mem::replace(&mut self.is_broken_in_use, true) {
             self.news.push(News::BrokenAlone(reason));
@@ -425,10 +435,9 @@ impl<W> ApplyLoop<W> {
         if repaired.left == 0 { self.records_repaired() } else { None }
     }
 
-    /// Finishes a repair. All records that the store still needs are readable at this point.
-    ///
-    /// This calls `Store::renew`, so that compaction rewrites the damaged files in the background. If an entry was
-    /// waiting for the repair, returns the step that resumes that entry.
+    /// Finishes a repair, once all records that the store still needs are readable. Compaction then rewrites the
+    /// damaged files in the background. If an entry was waiting for the repair, returns [`Step::Apply`] to resume that
+    /// entry.
     fn records_repaired(&mut self) -> Option<Step<W>> {
         self.notify_node(Input::RecordsWanted(Vec::new()));
         if std::mem::take(&mut self.is_broken_in_use) {
@@ -449,8 +458,8 @@ impl<W> ApplyLoop<W> {
     /// Tells the node that a snapshot has replaced the store. The driver calls this after it has installed the
     /// snapshot.
     ///
-    /// If the old store was in quarantine, committed entries were held back. This method queues them, and the driver
-    /// must then apply them as described at [`Step::Apply`].
+    /// If the old store was in quarantine, committed entries may be waiting for the new store. This method queues them,
+    /// and the driver must then apply them as described at [`Step::Apply`].
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;

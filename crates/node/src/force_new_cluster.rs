@@ -22,9 +22,9 @@ use std::collections::BTreeSet;
 /// durable before the node starts, or `None` if the member is alone already. Returns an error with the reason if this
 /// member cannot form the cluster.
 pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -> Result<Option<Persist>, String> {
-    // A crash during the installation of a snapshot can leave the store ahead of the log. `Node::new` would discard
-    // such a log, including the entries that this function appends. So in that case, first replace the log with an
-    // empty one that starts at the store's applied index.
+    // If the store is ahead of the log, replace the log with an empty one that starts at the store's applied index.
+    // Otherwise `Node::new` would discard the log, including the entries that this function appends. The store can be
+    // ahead after a crash during the installation of a snapshot.
     let snapshot = (recovered.term_at(store.applied_index) != Some(store.applied_term)).then(|| SnapshotPoint {
         index: store.applied_index,
         term: store.applied_term,
@@ -35,8 +35,8 @@ pub fn force_new_cluster(id: u64, recovered: &mut Recovered, store: &Position) -
         recovered.entries.clear();
     }
 
-    // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. The whole log is
-    // marked as committed below, so that entry would otherwise remove the only surviving member.
+    // If an uncommitted entry removes or replaces this member, drop that entry and all later ones. This function later
+    // marks the whole log as committed. If the entry stayed, it would then remove the only surviving member.
     let commit = recovered.hard_state.commit.max(store.applied_index);
     let end = recovered.entries.iter().position(|entry| entry.index > commit && takes_out(entry, id));
     recovered.entries.truncate(end.unwrap_or(usize::MAX));

@@ -3,9 +3,9 @@
 //! A leader announces a new commit index with an append that has no entries. The follower's reply acknowledges no new
 //! entry, so this module drops the reply. At light load such replies would be a quarter of all messages.
 //!
-//! An acknowledgement that the network lost must still be repeated. So this module drops a reply only if the reply has
-//! a higher commit index than the previous one. After a loss, the leader resends its append after the next heartbeat.
-//! The follower's new reply then has an unchanged commit index, so it is sent.
+//! A reply is dropped only if its commit index is higher than that of the previous reply. This rule lets the follower
+//! repeat an acknowledgement that the network lost. In that case, the leader resends its append after the next
+//! heartbeat. The follower's reply to it has the same commit index as before, so the reply is sent.
 
 use raft::eraftpb::{Message, MessageType};
 

@@ -107,10 +107,11 @@ fn entries_follow<'a>(index: u64, log_term: u64, entries: impl Iterator<Item = (
 
 /// Converts a Raft message to ours and pushes it to `out`. A large append is split into several messages.
 ///
-/// An append is dropped if its first entry is not at `message.index + 1`, because a follower that accepted it would
-/// acknowledge entries that it lacks. The `raft` crate can produce such an append when it batches messages: it adds
-/// entries to an empty append that is already queued, but does not update `message.index`. Dropping the append is safe,
-/// because Raft tolerates lost messages.
+/// An append is dropped if its first entry is not at `message.index + 1`. A follower that accepted such an append would
+/// acknowledge entries that it lacks. Dropping it is safe, because Raft tolerates lost messages.
+///
+/// The `raft` crate can produce such an append when it batches messages. It adds entries to an empty append that is
+/// already queued, but does not update `message.index`.
 pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>) {
     let entries = message.take_entries().into_vec();
     let mut converted = RaftMessage {
@@ -163,8 +164,8 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
 /// member would send.
 pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
     let message_type = *MESSAGE_TYPES.iter().find(|known| **known as u32 == message.message_type)?;
-    // Raft assumes that a message with term 0 comes from this member itself, and skips its term checks. So term 0 is
-    // refused here. The exception is a read-index request, which Raft always sends with term 0.
+    // Only a read-index request may have term 0, and Raft always sends it with that term. Any other message with term 0
+    // is unsafe: Raft would assume that it comes from this member itself, and would skip the term checks.
     if (message_type == MessageType::MsgReadIndex) != (message.term == 0) {
         return None;
     }

@@ -24,9 +24,9 @@ pub(super) struct Election {
     jitter: Jitter,
     /// The newest term in which this member knew a leader. Initially, the term in which the member started.
     led_term: u64,
-    /// The candidates to which this member has yielded, by postponing its own campaign (see `yield_to`). The list is
-    /// cleared when a leader is known. The member yields to each candidate only once per term. Otherwise a candidate
-    /// that cannot win could delay the election again and again.
+    /// The candidates for which this member has postponed its own campaign (see `yield_to`). The member does so only
+    /// once per candidate and term, so that a candidate that cannot win does not delay the election again and again.
+    /// The list is cleared when a leader is known.
     yielded_to: Vec<Yielded>,
 }
 
@@ -84,14 +84,15 @@ impl Consensus {
             jitter.ticks
         };
 
-        // After voting, wait two election timeouts for the result. The election needs a network round trip and an fsync
-        // on each voter, and each of these two steps may take nearly one election timeout.
+        // After voting, wait two election timeouts for the result: one for the network round trip, and one for the
+        // voters' fsync. On slow links and disks, each can take nearly a whole timeout.
         let is_voting = self.has_voted() && role != StateRole::PreCandidate;
         if is_voting { 2 * least + offset / 2 } else { least + offset }
     }
 
-    /// Returns whether a campaign is safe. Raft panics if a member campaigns before its snapshot is installed, or if a
-    /// sole voter wins while it has entries that are not durable.
+    /// Returns whether this member can campaign without making the `raft` crate panic. The crate panics in two cases:
+    /// - The member campaigns while a snapshot that it has accepted is not installed yet.
+    /// - The member is the only voter, and wins while some of its entries are not durable.
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.raw.raft;
         let snapshot_pending = raft.snap().is_some() || raft.raft_log.applied < raft.store().first() - 1;
@@ -103,8 +104,9 @@ impl Consensus {
     pub(crate) fn tick(&mut self, yields: bool) {
         self.repeats.tick();
         if self.is_leader() || (!yields && self.may_campaign()) {
-            // Raft draws its own election timeout from an unseeded generator whenever the term or the role changes, but
-            // reads it only in `tick`. Overwrite it just before that call, so that simulated runs are reproducible.
+            // Replace Raft's random election timeout with ours, so that simulated runs are reproducible. Raft draws a
+            // new timeout from an unseeded generator whenever the term or the role changes. It reads the timeout only
+            // in `tick`, so it is enough to replace it just before that call.
             let ticks = self.timeout_ticks();
             self.raw.raft.set_randomized_election_timeout(ticks);
             self.raw.tick();

@@ -78,9 +78,9 @@ impl Consensus {
         self.joint
     }
 
-    /// Returns whether this member can append a membership change: it leads, has committed an entry in its term, and
-    /// has applied every earlier change. If a change were proposed while an earlier one is unapplied, Raft would
-    /// silently replace it with an empty entry.
+    /// Returns whether this member can append a membership change. It must be the leader, and must have committed an
+    /// entry in its term. It must also have applied every earlier change, or Raft would silently append an empty entry
+    /// instead of the new change.
     pub(crate) fn can_change_members(&self) -> bool {
         self.can_propose() && self.committed_in_term() && !self.raw.raft.has_pending_conf()
     }

@@ -1,8 +1,8 @@
 //! Keeps the leader from resending a large append while the first copy is still in flight.
 //!
-//! While Raft searches for the last entry that a follower's log shares with the leader's (its probe state), it repeats
-//! the same append for each heartbeat reply. On a slow link the copies would queue up behind the original and delay all
-//! later entries, so they are suppressed with exponential back-off.
+//! In Raft's probe state, the leader searches for the last entry that its log has in common with a follower's. In that
+//! state, Raft repeats the same append after each heartbeat reply. On a slow link, the copies would queue up behind the
+//! original and delay all later entries. So this module drops copies, with exponential back-off.
 
 use quorate_proto::quoratepb::RaftMessage;
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ struct Sent {
 pub(super) struct Repeats(BTreeMap<u64, Sent>);
 
 impl Repeats {
-    /// Returns whether an append may be sent. After a large append is sent, the same append is refused for
-    /// `pause_ticks`. This pause doubles each time the append is sent again, up to 16 times `pause_ticks`.
+    /// Returns whether an append may be sent now. A large append may be repeated only after a pause. The first pause
+    /// lasts `pause_ticks`. It doubles with each repetition, up to 16 times that length.
     pub(super) fn allows(&mut self, append: &RaftMessage, pause_ticks: usize) -> bool {
         if append.entries.iter().map(|entry| entry.data.len()).sum::<usize>() <= SMALL_BYTES_MAX {
             return true;

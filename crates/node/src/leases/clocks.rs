@@ -1,18 +1,20 @@
 //! The deadline of each lease, on this member's monotonic clock.
 //!
-//! A lease must not expire early, so when in doubt this module chooses the later deadline. A deadline includes every
-//! renewal that this member has acknowledged. If the member does not know a lease's deadline, it counts a full TTL from
-//! the moment at which it learns of the lease. The exception is the first start after an import from etcd, where each
-//! lease gets the time that it had left in etcd.
+//! A lease must not expire early, so when in doubt this module chooses the later deadline:
+//!
+//! - If this member has acknowledged a renewal, the lease's deadline is at least as late as that renewal requires.
+//! - If this member learns of a lease but does not know its deadline, the lease gets a full TTL from that moment.
+//!
+//! The exception is the first start after an import from etcd. Each lease then gets the time that it had left in etcd.
 
 use super::ITEMS_PER_MESSAGE_MAX;
 use quorate_proto::quoratepb::{LeaseDeadline, LeaseRecord};
 use quorate_store::apply::outcome::LeaseChange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many ms the leader waits beyond a lease's deadline before it expires the lease. Times are rounded down to whole
-/// milliseconds at a renewal and whenever a deadline is sent to another member, which can make the deadline slightly
-/// early. This margin makes up for that.
+/// How many ms the leader waits beyond a lease's deadline before it expires the lease. Without this margin, rounding
+/// could end a lease slightly early. Times are rounded down to whole milliseconds at each renewal, and whenever a
+/// deadline is sent to another member.
 const ROUNDING_MS: u64 = 5;
 
 /// The TTL and deadline of a lease whose grant the store has applied.
@@ -20,24 +22,25 @@ const ROUNDING_MS: u64 = 5;
 struct Clock {
     ttl_ms: u64,
     deadline_ms: u64,
-    /// Identifies the lease's grant, or its latest renewal in the Raft log. The store numbers the grants and renewals
-    /// of all leases with one shared counter, so this is not a count of this lease's renewals. See
-    /// [`quorate_store::meta::lease::Lease::renewals`].
+    /// The serial number of the lease's grant, or of its latest renewal that went through the Raft log. Despite the
+    /// name, it does not count this lease's renewals: the store numbers the grants and renewals of all leases with one
+    /// counter. See [`quorate_store::meta::lease::Lease::renewals`].
     renewals: u64,
     /// The sequence number of the newest change of this deadline. `Order::by_sequence` lists the lease under this
     /// number. Only a leader uses the number, to find the deadlines that a follower lacks.
     sequence: u64,
 }
 
-/// A deadline from the leader for a grant or renewal that the local store has not applied yet.
+/// A lease deadline that the leader sent before the local store applied the corresponding grant or renewal. It is kept
+/// for when the store catches up.
 #[derive(Clone, Copy, Debug)]
 struct Ahead {
     renewals: u64,
     deadline_ms: u64,
 }
 
-/// The two indexes that only a leader needs: one finds the changed deadlines to send to followers, and the other finds
-/// the next lease to expire.
+/// Two sorted tables of the leases, which only a leader needs. The leader uses `by_sequence` to find the changed
+/// deadlines that it must send to followers, and `by_deadline` to find the next lease to expire.
 #[derive(Debug, Default)]
 struct Order {
     /// The newest sequence number that the leader has allocated in this term. Each deadline change and each reply to a
@@ -61,9 +64,10 @@ pub(crate) struct LeaseClocks {
 }
 
 impl LeaseClocks {
-    /// Loads the leases of a store that was opened or installed. A known lease keeps its deadline, unless the store has
-    /// a different grant or renewal for it (`renewals` differs). A lease that was just imported from etcd gets at most
-    /// the time that it had left there (`remaining_s`).
+    /// Loads the leases from the store, at start-up or after a snapshot was installed.
+    /// - A lease that is already known keeps its deadline, if its latest grant or renewal in the store (`renewals`) is
+    ///   still the same.
+    /// - A lease that was just imported from etcd gets at most the time that it had left in etcd (`remaining_s`).
     pub(crate) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
         let known = std::mem::take(&mut self.by_id);
         for &LeaseRecord { id, ttl_s, renewals, remaining_s } in records {
@@ -97,9 +101,11 @@ impl LeaseClocks {
         self.set_deadline(id, clock.deadline_ms);
     }
 
-    /// Returns the TTL and deadline for a grant or renewal that the store has just applied. The lease normally gets a
-    /// full TTL from now. But a lagging store may apply the grant long after the leader did. So if the leader has
-    /// already sent a deadline for this grant or renewal (kept in `ahead`), that deadline is used.
+    /// Returns the TTL and deadline of a lease after the store has applied its grant or renewal.
+    ///
+    /// The lease normally gets a full TTL from now. On a follower that lags behind, that deadline would be much later
+    /// than the leader's. So if the leader has already sent its deadline for this grant or renewal, that one is used
+    /// instead.
     fn applied_clock(&mut self, now_ms: u64, id: i64, ttl_ms: u64, renewals: u64) -> Clock {
         self.renewals_applied = self.renewals_applied.max(renewals);
         let deadline_ms = match self.ahead.get(&id) {
@@ -173,9 +179,11 @@ impl LeaseClocks {
         self.reorder();
     }
 
-    /// Stores a deadline that the leader sent. If the leader and the local store have applied the same grant or renewal
-    /// of this lease, the leader's deadline replaces the local one, even if that shortens the lease. This is safe,
-    /// because the leader's deadline includes every renewal that was acknowledged to a client.
+    /// Stores a lease deadline that the leader sent.
+    ///
+    /// The leader's deadline replaces the local one if both are based on the same grant or renewal in the Raft log
+    /// (`renewals` is equal). This may shorten the lease. That is safe, because the leader knows of every renewal that
+    /// was acknowledged to a client.
     pub(super) fn copy(&mut self, now_ms: u64, from_leader: LeaseDeadline) {
         let LeaseDeadline { id, renewals, remaining_ms } = from_leader;
         let deadline_ms = now_ms.saturating_add(remaining_ms);
@@ -190,9 +198,10 @@ impl LeaseClocks {
         }
     }
 
-    /// Prunes `ahead`, which holds the leader's deadlines for grants and renewals that the local store has not applied
-    /// yet. Without pruning, that map would grow without bound while the store hangs. A deadline is dropped once it has
-    /// passed, or once the store has applied its grant or renewal.
+    /// Prunes `ahead`, which would otherwise grow without bound while the store hangs.
+    ///
+    /// `ahead` holds the deadlines that the leader sent before the local store applied the lease's grant or renewal.
+    /// Such a deadline is dropped once it has passed, or once the store has applied that grant or renewal.
     pub(crate) fn forget_outdated(&mut self, now_ms: u64) {
         self.ahead.retain(|_, ahead| ahead.renewals > self.renewals_applied && ahead.deadline_ms > now_ms);
     }

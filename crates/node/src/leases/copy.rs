@@ -1,9 +1,11 @@
 //! A follower's side of deadline replication: applies the leader's updates, and reports its deadlines to a new leader.
 //!
-//! A follower's set of deadlines is its *copy*. The follower applies updates only in sequence, so that a delayed update
-//! cannot undo a newer renewal. A restart loses the position in that sequence. So at each start the copy gets a new
-//! *name*, which is a random number. Each update carries the name of the copy that it is for, and the follower ignores
-//! updates with any other name.
+//! The leader numbers its updates, and the follower applies them only in that order. So a delayed update cannot undo a
+//! newer renewal.
+//!
+//! A restarted follower has forgotten which updates it has applied, so it must ignore those that were sent before the
+//! restart. So at each start, it picks a random number as the *name* of its copy of the deadlines. The leader puts that
+//! name into each update, and the follower ignores updates with any other name.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};
@@ -16,16 +18,16 @@ pub(crate) struct LeaseCopy {
     /// number has changed, it sends all deadlines again.
     name: u64,
     term: u64,
-    /// The leader numbers its changes of lease deadlines in sequence. This follower has applied all changes up to this
-    /// number.
+    /// The sequence number of the last deadline change that this follower has applied. The leader numbers its changes,
+    /// and the follower applies them in that order.
     received: u64,
-    /// The value of `received` when this follower last had all of the leader's deadlines. If the leader needs several
-    /// updates to send its changes, it sets the `more` flag on all but the last one. Only the last one advances this
-    /// field.
+    /// The sequence number at which this follower was last fully up to date with the leader's deadlines. It normally
+    /// equals `received`. If the leader splits its changes over several updates, `received` advances with each update,
+    /// but this field advances only with the last one.
     complete: u64,
-    /// The time at which this process started. It becomes `None` once a leader has sent this process all deadlines.
-    /// Until then, this member may have forgotten renewals that it acknowledged before it restarted, because deadlines
-    /// are kept only in memory.
+    /// Set while this member may have forgotten renewals that it acknowledged before it restarted. (Deadlines are kept
+    /// only in memory.) The value is the time at which this process started. It becomes `None` once a leader has sent
+    /// this process all deadlines.
     uninformed_since_ms: Option<u64>,
 }
 
@@ -63,9 +65,10 @@ impl LeaseCopy {
         (self.received, self.complete) = (0, 0);
     }
 
-    /// Applies lease deadlines that the current leader sent, and returns the acknowledgement. An update that arrives
-    /// out of order is answered but not applied. Returns `None` if the update carries a number other than `self.name`,
-    /// which happens, for example, if it was sent before this member restarted.
+    /// Applies an update of lease deadlines from the current leader, and returns the acknowledgement.
+    /// - If the update arrives out of order, it is not applied, but an acknowledgement is still returned.
+    /// - If the update is addressed to another copy of the deadlines (`copy` is not `self.name`), returns `None`. That
+    ///   happens, for example, if the leader sent it before this member restarted.
     pub(crate) fn take(
         &mut self,
         now_ms: u64,

@@ -4,9 +4,10 @@
 //! A new leader first collects the deadlines of a quorum. This step is called the recovery. Until it ends, the leader
 //! serves no request and expires no lease.
 //!
-//! The leader does not renew a lease whose expiry it has proposed. After the recovery, a request waits for the store
-//! only if an unapplied entry changes the requested lease. So clients can renew all other leases even if every disk
-//! hangs.
+//! After the recovery, a request waits for the store only if its own lease has a grant, revocation or expiry that is
+//! not applied yet. So clients can renew all other leases even if every disk hangs.
+//!
+//! The leader does not renew a lease whose expiry it has proposed.
 
 use super::LeaseClocks;
 use super::recovery::Recovery;
@@ -38,8 +39,9 @@ enum Phase {
     Serving,
 }
 
-/// A reply to a lease request that is not sent yet. The leader numbers each deadline change and each reply from one
-/// counter, and `sequence` is this reply's number. The reply is sent once a quorum has acknowledged that number.
+/// A reply to a lease request, which the leader holds back until a quorum has acknowledged the number `sequence`.
+/// Replies and deadline changes take their sequence numbers from the same counter, so the acknowledgements also cover
+/// all earlier deadline changes.
 #[derive(Debug)]
 struct Unconfirmed {
     sequence: u64,
@@ -67,11 +69,10 @@ pub(crate) struct LeaseLeader {
     blocked: Vec<(Asker, LeaseRequest)>,
     /// Replies that wait for a quorum, in ascending order of sequence number.
     unconfirmed: VecDeque<Unconfirmed>,
-    /// The leader numbers its deadline changes and its replies in one sequence. A follower that has reached the number
-    /// in this field has every renewal that was acknowledged to a client, in this term or an earlier one.
+    /// The sequence number that a follower must reach to have every renewal that was acknowledged to a client.
     ///
-    /// When a new leader begins to serve leases, it sets this field to its newest number. After that, the field is the
-    /// number of the newest reply that a quorum has confirmed.
+    /// It is the number of the newest reply that a quorum has confirmed. Before the first such reply, it is the
+    /// leader's newest number at the time when it began to serve leases. That covers the renewals of earlier terms.
     promised: u64,
     /// The grants and revocations that are in the log but not applied, sorted by lease.
     changing: BTreeSet<PendingChange>,
@@ -144,9 +145,9 @@ impl LeaseLeader {
         self.phase = Phase::Serving;
     }
 
-    /// Records `copy`, the number that identifies a follower's copy of the deadlines. The follower reports it in each
-    /// heartbeat reply, and changes it when it needs all deadlines, for example after a restart. So if the number is
-    /// new, the leader sends that follower all deadlines.
+    /// Handles the number `copy` from a follower's heartbeat reply. The number identifies the follower's copy of the
+    /// lease deadlines. If it is new, the leader starts to send that follower all deadlines. A follower changes the
+    /// number to ask for that, for example after a restart.
     pub(crate) fn hear_copy(&mut self, from: u64, copy: u64) {
         if self.streams.get(&from).is_none_or(|stream| stream.copy != copy) {
             self.streams.insert(from, Stream::new(copy));
@@ -188,9 +189,9 @@ impl LeaseLeader {
             self.changing.remove(&change);
         }
 
-        // Once the store has applied the `LeaseExpire` commands, schedule a retry for any that had no effect, for
-        // example during a CORRUPT alarm. A lease that still exists gets a short new deadline, after which the leader
-        // proposes its expiry again. `extend` ignores the leases that did end.
+        // A `LeaseExpire` command may be applied without ending its lease, for example during a CORRUPT alarm. So give
+        // each lease that still exists a short new deadline, after which the leader proposes its expiry again. `extend`
+        // ignores the leases that did end.
         if self.expiring_index <= index {
             for id in std::mem::take(&mut self.expiring) {
                 clocks.extend(now_ms, id, EXPIRY_RETRY_MS);
@@ -217,9 +218,10 @@ impl LeaseLeader {
         for (asker, request) in self.arrived.drain(..) {
             let LeaseRequest { ticket, id, renews } = request;
             // The request must wait if a grant or revocation of this lease is committed but not applied here. Another
-            // member may already have applied that change and told a client, so our reply must reflect it. An
-            // uncommitted change causes no wait. No client knows its outcome yet, so the request can be ordered before
-            // the change.
+            // member may already have applied that change and told a client, so our reply must reflect it.
+            //
+            // The request need not wait for an uncommitted change. No client knows the outcome of that change yet, so
+            // the request can count as having come first.
             let committed = PendingChange { id, index: 0 }..=PendingChange { id, index: commit };
             let is_changed = self.changing.range(committed).next().is_some();
             // The request also waits if a `LeaseExpire` command for this lease is committed but not applied. A renewal

@@ -24,9 +24,9 @@ pub(super) struct Stream {
     attempt: u64,
     sent: u64,
     received: u64,
-    /// The value of `received` when the follower last had all of the leader's deadlines. The leader may need several
-    /// messages to send its deadline changes. `received` then advances as the follower acknowledges each message, but
-    /// this field advances only with the last one.
+    /// The sequence number at which the follower was last fully up to date with the leader's deadlines. It normally
+    /// equals `received`. If the leader splits its changes over several updates, `received` advances as the follower
+    /// acknowledges each update, but this field advances only with the last one.
     pub(super) complete: u64,
     /// Whether the follower is catching up on a backlog of changes. If so, the next update is sent as soon as possible.
     /// Otherwise changes gather until the next tick, unless a reply to a client waits for them.
@@ -71,8 +71,10 @@ impl Stream {
     }
 
     /// Records the follower's acknowledgement. If `ack` reports a lost update, the leader will resend everything after
-    /// the last deadline change that the follower received. `newest` is the sequence number that the leader allocated
-    /// last. An `ack` beyond that number is ignored.
+    /// the last deadline change that the follower received.
+    ///
+    /// `newest` is the highest sequence number that the leader has used. An `ack` for a higher number is invalid, and
+    /// is ignored.
     pub(super) fn acknowledged(&mut self, ack: LeaseUpdateAck, newest: u64) {
         if ack.copy != self.copy || ack.received.max(ack.complete) > newest {
             return;
