@@ -76,8 +76,8 @@ pub struct Node {
     /// Raft's hard state (term, vote and commit index), if it has changed since the last log write. The next write must
     /// include it.
     hard_state_unwritten: Option<HardState>,
-    /// The commit index at the previous tick. If the index has not changed since then, `write_commit` treats the
-    /// cluster as idle.
+    /// The commit index at the previous tick. If the index has not changed since then, the cluster is idle, and
+    /// `write_commit` writes the index to disk.
     commit_at_tick: u64,
     /// Raft's current term, vote and commit index. They may not be durable yet.
     hard_state: HardState,
@@ -396,11 +396,11 @@ impl Node {
 
         let status = self.status();
         if self.status_reported.is_none_or(|reported| !same_view(&reported, &status)) {
-            // While the published status has `is_newest` set, client threads serve linearizable reads without a
-            // read-index round. The flag means that this is the cluster's only member and that its store is up to date.
+            // The flag `is_newest` lets client threads serve linearizable reads without a read-index round. That is
+            // safe only while this member is alone in the cluster.
             //
-            // If a member was just added, the threads must see the cleared flag before the node sends any message to
-            // that member. So if the flag was set, publish the new status before all other effects.
+            // When a member is added, the threads must see the flag cleared before the node sends any message to the
+            // new member. So if the flag was set, publish the new status before all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
             let place = if was_newest { 0 } else { self.effects.len() };
             self.status_reported = Some(status);
@@ -421,9 +421,9 @@ impl Node {
 
     /// Records in `alone_since` the commit index at which this leader became the cluster's only member.
     ///
-    /// A sole member can serve linearizable reads without a read-index round, but its store must first apply that
-    /// index. Otherwise a read could miss a write that a client has already seen on a member that was then removed.
-    /// That member may have been a voter or a learner.
+    /// A sole member can serve linearizable reads without a read-index round, but only after its store has applied that
+    /// index. A removed voter or learner may have been ahead of this store, and may have shown a put to a client. Until
+    /// this store catches up, a read here could miss that put.
     fn observe_others(&mut self) {
         let leads_alone = self.consensus.is_leader() && self.consensus.is_sole_voter();
         let has_others = || self.consensus.members().iter().any(|member| member.id != self.config.id);
@@ -497,9 +497,9 @@ impl Node {
             self.reads_held.clear();
             self.snapshots.pins.clear();
             if role.leader == 0 && role.term == before.term {
-                // This leader stepped down because it heard from no quorum for an election timeout. Clients could not
-                // renew their leases during that time, so the time must not count against the TTLs. Moving `led_ms`
-                // back ensures this: once there is a leader again, all leases are extended by the time since `led_ms`.
+                // This leader stepped down because it heard from no quorum for one election timeout. Clients could not
+                // renew their leases during that time, so move `led_ms` back to count it as time without a leader. When
+                // there is a leader again, all leases are extended by the time since `led_ms`.
                 self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
             }
             if role.leader == 0 && role.term > before.term {
@@ -605,10 +605,10 @@ impl Node {
         }
     }
 
-    /// Handles a message in which the leader says that this member acknowledged entries that the leader's log lacks.
+    /// Handles the leader's warning that this member's log has entries after the end of the leader's log.
     ///
     /// Reports a fault if this member has committed one of those entries. Raft guarantees that a leader has every
-    /// committed entry, so this can happen only if some member's files were lost or replaced.
+    /// committed entry, so the fault means that some member's files were lost or replaced.
     fn hear_log_differs(&mut self, from: u64, differs: LogDiffers) {
         let is_of_leader = self.consensus.leader() == from && self.consensus.term() == differs.term;
         if is_of_leader && self.consensus.commit() > differs.last_index {

@@ -16,10 +16,10 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, Forward, ForwardRefused, ForwardRejected};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// New commands are refused while more than this many committed commands wait to be applied.
+/// Maximum number of committed commands that may wait to be applied. Above this limit, new commands are refused.
 ///
-/// While the disk hangs, up to `NodeConfig::waiting_max` commands queue up. When the disk recovers, they all commit at
-/// once. This limit equals `waiting_max`, so that such a burst does not exceed it.
+/// The value equals `NodeConfig::waiting_max`, the number of commands that can queue up while the disk hangs. Those
+/// commands all commit at once when the disk recovers, and that burst alone must not cause refusals.
 pub(crate) const BACKLOG_COMMANDS_MAX: usize = 65_536;
 /// New commands are refused while more than this many bytes of committed entries wait to be applied.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -32,9 +32,9 @@ const FORWARDED_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of waiting membership changes.
 const CHANGES_MAX: usize = 64;
 
-/// Maximum number of runs (processes) that are remembered for each other member. To detect duplicate `Forward`
-/// messages, this member stores the highest sequence number that it has received. It needs one number for each run,
-/// because a sender's sequence starts over when the sender restarts.
+/// Maximum number of processes of one peer for which this member remembers the highest `Forward` sequence number. That
+/// number is used to detect duplicate messages. Each restart of the peer is a new process, which numbers its messages
+/// from the beginning.
 const PROCESSES_MAX: usize = 64;
 
 /// Identifies one run of a member's process, from start to exit.
@@ -124,9 +124,8 @@ pub(crate) struct Proposals {
     forwarded_bytes: usize,
     /// Sequence number of the latest `Forward` that this process sent.
     sequence: u64,
-    /// The value of `sequence` when this member last received a snapshot. A snapshot does not show which commands it
-    /// includes, so any command forwarded up to then may already be committed. `committed_entry` therefore does not
-    /// retry those commands after a leader change.
+    /// The value of `sequence` when this member last received a snapshot. Commands that were forwarded up to then are
+    /// not retried after a leader change. The snapshot may already include them, and this member cannot check that.
     unseen_sequence: u64,
     /// The term of the newest committed entry.
     committed_term: u64,
@@ -158,8 +157,9 @@ fn may_exceed_backlog(command: &Command) -> bool {
     matches!(command.operation, Some(Operation::LeaseRenew(_) | Operation::LeaseRevoke(_)))
 }
 
-/// Returns whether this member issued the command in its role as the leader: a digest check, or the automatic promotion
-/// of a learner. Such commands have no client, so their id is 0. `stop_leading` drops them from the queues.
+/// Returns whether the command is one that only a leader issues: a digest check, or the automatic promotion of a
+/// learner. Such commands have no client, so their id is 0. They are dropped from the queues when this member stops
+/// leading.
 fn is_own(command: &Command) -> bool {
     command.id == 0 && matches!(command.operation, Some(Operation::MemberChange(_) | Operation::DigestCheck(_)))
 }
@@ -379,8 +379,10 @@ impl Proposals {
         self.forward_held |= from == leader;
     }
 
-    /// Forgets a forwarded command that the leader `from` has refused for good, so that it is not retried. Returns
-    /// `false` and does nothing unless this process forwarded the command to `from` and still tracks it.
+    /// Forgets a forwarded command that the leader `from` has refused for good, so that it is not retried.
+    ///
+    /// Returns whether the refusal matches a command that this process forwarded to `from` and still tracks. Any other
+    /// refusal is ignored.
     pub(crate) fn forward_refused(&mut self, from: u64, config: &NodeConfig, refused: &ForwardRefused) -> bool {
         let is_meant = refused.incarnation == config.incarnation
             && self.forwarded.get(&refused.id).is_some_and(|forwarded| forwarded.to == from);
@@ -403,9 +405,10 @@ impl Proposals {
         self.forward_held = false;
     }
 
-    /// Cleans up the queues when this member stops leading. Drops the commands that it issued itself as the leader.
-    /// Also removes the commands that other members forwarded, and returns rejection messages for them, each with the
-    /// id of the member to send it to.
+    /// Cleans up the queues when this member stops leading:
+    /// - Drops the commands that only a leader issues, such as digest checks.
+    /// - Removes the commands that other members forwarded, and returns the rejections to send to those members. Each
+    ///   rejection is paired with the id of its receiver.
     pub(crate) fn stop_leading(&mut self, leader: u64) -> Vec<(u64, ForwardRejected)> {
         let mut foreign = Vec::new();
         for queue in [&mut self.waiting, &mut self.changes] {
@@ -471,9 +474,9 @@ impl Proposals {
         }
         self.committed_term = term;
 
-        // This is the first committed entry of a new term. `written` holds the uncommitted batches that this member
-        // appended as the leader. Those of earlier terms were overwritten by another leader, so queue their commands
-        // again. They are at the front, because `written` is sorted by term.
+        // This is the first committed entry of a new term. So any batch of an earlier term that is still in `written`
+        // was overwritten by another leader. Queue its commands again. Such batches are at the front, because `written`
+        // is sorted by term.
         let older = self.written.partition_point(|written| written.term < term);
         for written in self.written.drain(..older).rev() {
             for waiting in written.commands.into_iter().rev() {
@@ -535,11 +538,11 @@ impl Proposals {
         self.backlog_bytes
     }
 
-    /// Returns whether the node needs to know at once, through [`Self::applied`], when the store applies entries. That
-    /// is so in two cases:
+    /// Returns whether the node must call [`Self::applied`] promptly when the store applies entries. There are two such
+    /// cases:
     ///
-    /// - The backlog of unapplied batches is over half its limit. If applied batches stayed in the backlog, it could
-    ///   appear full, and commands would be refused needlessly.
+    /// - The backlog of unapplied batches is over half its limit. Until the call, applied batches still count towards
+    ///   the limit, so commands could be refused needlessly.
     /// - A membership change is queued. It cannot be proposed until the previous change is known to be applied.
     pub(crate) fn awaits_applied(&self) -> bool {
         self.backlog_commands > BACKLOG_COMMANDS_MAX / 2

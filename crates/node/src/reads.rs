@@ -29,8 +29,8 @@ struct Round {
     asked: Asked,
 }
 
-/// The leader, term and tick at the time when the latest read-index request was sent. The request is repeated after a
-/// timeout, or when the leader or the term changes.
+/// Records when the latest read-index request was sent, and to which leader in which term. The request is repeated
+/// after a timeout, or when the leader or the term changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) leader: u64,

@@ -29,9 +29,11 @@ pub fn apply(store: &mut Store, entry: LogEntry) -> Result<(), DiskError> {
     crate::apply::apply_to(store, committed, &|_| false).map(drop)
 }
 
-/// Converts a log entry into the `CommittedEntry` that the store applies. For a membership change, the result must say
-/// whether the cluster accepted the change, which the log does not record. So the entry is replayed through a temporary
-/// Raft instance. That instance starts with the store's members, and therefore decides as the cluster did.
+/// Converts a log entry into the `CommittedEntry` that the store applies.
+///
+/// For a membership change, the store must know whether the cluster accepted the change, but the log does not record
+/// that. So this function replays the entry in a temporary Raft instance. That instance starts with the store's
+/// members, and therefore decides as the cluster did.
 fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     let (index, term) = (entry.index, entry.term);
     if entry.entry_type == NORMAL {

@@ -41,8 +41,8 @@ const ZERO_CHUNK_BYTES: usize = 64 << 10;
 const BUFFER_BYTES_MAX: usize = 8 << 20;
 
 /// Lowest value that [`Wal::next_incarnation`] returns. An incarnation number identifies one start of a member, and
-/// must grow with each start. Old releases (log format version 1) used the wall-clock time in nanoseconds for it. This
-/// base exceeds any such time, so the number also grows across an upgrade.
+/// must grow with each start, even across an upgrade. Releases with log format version 1 use the wall-clock time in
+/// nanoseconds as that number, so this base is higher than any such time.
 const INCARNATION_BASE: u64 = 1 << 63;
 
 /// Settings of the write-ahead log.
@@ -127,8 +127,8 @@ impl Recovered {
     /// Runs [`Self::check`], and also checks that the log contains the store's last applied entry. `applied` is that
     /// entry's index and term.
     ///
-    /// The second check is skipped if `received_index` equals the applied index. That means that the store got its last
-    /// entry in a snapshot from another member, so this log may lack the entry.
+    /// `received_index` is the index of a snapshot that the store installed from another member. If the store has
+    /// applied nothing after that snapshot, the log may lack the entry, and this is not an error.
     pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
         self.check(folder, applied.0)?;
         let found = self.term_at(applied.0);
@@ -232,12 +232,13 @@ impl Wal {
         Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
     }
 
-    /// Reads as much of a damaged log as possible. `applied_index` is the store's last applied entry. The third value
-    /// of the result describes the damage. It is `None` if the log is intact, or if the store has already applied all
-    /// entries of the damaged segments.
+    /// Reads as much of a damaged log as possible. `applied_index` is the store's last applied entry.
     ///
-    /// The salvaged log may lack entries and votes that this member has acknowledged, and the other members rely on
-    /// those. So a member may run with a salvaged log only if the rest of its cluster is gone.
+    /// The returned error describes the damage. It is `None` if the log is intact, or if the store has already applied
+    /// all entries of the damaged segments.
+    ///
+    /// Run a member with a salvaged log only if the rest of its cluster is gone. The other members rely on the entries
+    /// and votes that this member has acknowledged, and the salvaged log may lack some of them.
     pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
         match Self::identity_of(disk, folder) {
             Ok(identity) => {
@@ -250,8 +251,10 @@ impl Wal {
         }
     }
 
-    /// Opens the log like [`Self::open`], but tolerates damage in old segments that the store no longer needs, given
-    /// its `applied_index`. Such segments are deleted, and the third value of the result describes their damage.
+    /// Opens the log like [`Self::open`], but tolerates damage in old segments whose entries the store has already
+    /// applied. `applied_index` is the store's last applied entry.
+    ///
+    /// Deletes such damaged segments. The `Option<DiskError>` in the result then describes the damage.
     pub fn open_for_store(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -268,11 +271,13 @@ impl Wal {
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
 
-    /// Deletes the damaged segments and all older ones, if the store no longer needs them. `applied_index` is the
-    /// store's last applied entry.
+    /// Deletes the damaged segments and all older ones, if the store has already applied all their entries.
+    /// `applied_index` is the store's last applied entry.
     ///
-    /// Returns an error value that describes the damage in the deleted segments, or `None` if the log is intact. Fails
-    /// without deleting anything if the store still needs one of those segments.
+    /// Returns:
+    /// - `Ok(None)` if the log has no damage.
+    /// - `Ok(Some(damage))` if the segments were deleted.
+    /// - `Err(damage)` if the store still needs one of the segments. Nothing is deleted then.
     fn give_up_damaged(
         disk: &dyn Disk,
         folder: &str,
@@ -364,9 +369,10 @@ impl Wal {
         self.write(&records)
     }
 
-    /// Returns the incarnation number, which identifies this start of the member. It is higher than the number of every
-    /// earlier start from this log, because it is based on the count of frames ever written. This function writes one
-    /// frame itself, so that the next start gets a higher number.
+    /// Returns the incarnation number, which identifies this start of the member and grows with each start.
+    ///
+    /// The number is derived from the count of all frames ever written to this log. This function writes one more
+    /// frame, so that the next start gets a higher number even if nothing else is written.
     pub fn next_incarnation(&mut self) -> Result<u64, DiskError> {
         let number = INCARNATION_BASE + self.next_frame;
         self.write(&[Record::HardState(self.hard_state)])?;
@@ -382,8 +388,8 @@ impl Wal {
     /// backup (see [`Self::hold`]), kept as a spare for reuse, or deleted.
     pub fn truncate(&mut self, up_to: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        // Keep all old segments until the active segment has its first frame. That frame repeats Raft's hard state and
-        // the last entry's index and term. Without it, recovery can find these values only in the old segments.
+        // Remove nothing while the active segment is empty. Until its first frame is written, only the old segments
+        // hold Raft's hard state and the last entry's index and term, which recovery needs.
         while !self.active.is_empty()
             && let Some(&oldest) = self.sealed.first()
             && oldest.index_max <= up_to
@@ -443,8 +449,8 @@ impl Wal {
         self.check_order(records);
 
         let body_bytes: usize = records.iter().map(Record::encoded_bytes).sum();
-        // The first frame of a segment repeats the last entry's index and term and Raft's hard state, so that recovery
-        // can start at this segment once the older ones are gone.
+        // The first frame of a segment repeats two things: the index and term of the last entry, and Raft's hard state.
+        // With these, recovery can start at this segment once the older ones are gone.
         let opening =
             [Record::Position { index: self.last.index, term: self.last.term }, Record::HardState(self.hard_state)];
         let opening_bytes: usize = opening.iter().map(Record::encoded_bytes).sum();

@@ -3,8 +3,9 @@
 //! If the leader's address refuses connections, its process is gone. Its followers then campaign one after another, in
 //! the order of their ids, which avoids split votes. Members that have just started use the same order.
 //!
-//! If the leader is only silent, each follower waits for its election timeout. The first to time out asks the others
-//! for pre-votes. A follower that is about to time out saves that request, and answers it at its own timeout.
+//! If the leader is only silent, each follower waits for its election timeout. The first follower to time out asks the
+//! others for pre-votes. A follower that still has a leader cannot grant that request yet. It saves the request, and
+//! answers it if its own timeout follows soon.
 //!
 //! In both cases the follower forgets its leader. If that leader sends another message, the follower follows it again.
 
@@ -76,10 +77,10 @@ impl Node {
 
     /// Advances Raft by one tick.
     ///
-    /// When a leader falls silent, its followers time out at slightly different moments. So another follower's pre-vote
-    /// request may arrive just before this member times out. Raft ignores the request, because it still has a leader,
-    /// but the node saves a copy in `failover.pre_vote`. At its own timeout, this member answers the saved request
-    /// instead of campaigning against the sender.
+    /// If this follower is about to time out and has just received a pre-vote request, it answers that request instead
+    /// of campaigning against the sender. Raft ignored the request when it arrived, because this member still had a
+    /// leader, so the node saved a copy in `failover.pre_vote`. This case arises when a leader falls silent, because
+    /// its followers time out at slightly different moments.
     pub(super) fn tick_consensus(&mut self) {
         // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
         if self.consensus.has_voted() && !self.writes.is_empty() {
@@ -142,9 +143,9 @@ impl Node {
     /// Schedules this member's next campaign, late enough that every other voter can try first. Voters campaign one
     /// tick apart, in the order of their ids. The campaign is cancelled if a leader appears first.
     ///
-    /// The node also calls this when it steps down as the leader because another member has a higher term. That other
-    /// member may lack recent entries, and so be unable to win an election. The former leader's campaign then saves the
-    /// cluster from waiting a whole election timeout.
+    /// A leader also calls this when another member's higher term makes it step down. That member may lack recent
+    /// entries, and then it cannot win the election. Without the former leader's campaign, the cluster would have no
+    /// leader for a whole election timeout.
     pub(super) fn campaign_later(&mut self) {
         let voters = self.consensus.other_voters().len() as u64 + 1;
         self.failover.campaign_in_ticks = Some(voters + self.failover_rank());

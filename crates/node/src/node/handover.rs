@@ -11,11 +11,10 @@ use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Maximum number of times that a timed-out leadership transfer is restarted for a successor that still lacks log
-/// entries.
+/// Maximum number of retries after a leadership transfer times out, if the chosen successor still lacks log entries.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
-/// Maximum number of times that a timed-out leadership transfer is restarted for a successor that has the whole log.
-/// Each restart gives the successor another election timeout to take over.
+/// Maximum number of retries after a leadership transfer times out, if the chosen successor has the whole log. Each
+/// retry gives the successor another election timeout to take over.
 const EXTENSIONS_MAX: u32 = 3;
 
 /// The state for detecting that this member's disk or store hangs (a stall), and for transferring leadership.
@@ -141,9 +140,12 @@ impl Node {
     pub(super) fn extend_transfer(&mut self, to: u64) {
         let is_given_up = self.consensus.can_propose();
         let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
-        // `timeouts` is the number of election timeouts for which the successor may be silent. A successor that has
-        // caught up gets two, because it may already be a candidate. A candidate sends nothing until its own vote is on
-        // disk, which can take two slow fsyncs: one that is already running, and one for the vote.
+        // Choose how many times the transfer may be restarted, and for how many election timeouts the successor may be
+        // silent.
+        //
+        // A successor that has caught up may already be a candidate, and a candidate sends nothing until its own vote
+        // is on disk. That can take two slow fsyncs: one that is already running, and one for the vote. So such a
+        // successor may be silent for two timeouts.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
         let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
 

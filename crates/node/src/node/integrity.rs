@@ -21,9 +21,11 @@ use std::collections::BTreeMap;
 /// The `message_type` of a snapshot that is sent to replace another member's broken store. It is not one of Raft's
 /// types, and these messages are never passed to Raft.
 const REPAIR: u32 = 1_000;
-/// Number of election timeouts that a member with a broken store waits for a replacement before it asks another member.
-/// A small store arrives within this time. A large one may not, and then a second member starts to send its store too.
-/// The receiver refuses that second transfer while the first one is running.
+/// How long a member with a broken store waits for a replacement store before it asks the next member, in election
+/// timeouts.
+///
+/// If the transfer takes longer, the next member starts to send its store too. That is harmless, because the receiver
+/// refuses a second transfer while the first one is running.
 const ASK_ELECTIONS: u64 = 10;
 
 /// The state for detecting and replacing a broken store: the periodic comparison of the members' data (digest rounds),
@@ -61,9 +63,9 @@ struct Rounds {
     /// The commit index when the leader started the newest comparison of the members' data. That comparison covers all
     /// entries up to this index.
     opened_at: Option<u64>,
-    /// The members that lacked committed entries when the leader started the newest comparison of the members' data.
-    /// Such a member may catch up by installing a snapshot. It then skips the `DigestCheck` entry that asks for a hash
-    /// of its data. So the leader starts another comparison once that member has caught up.
+    /// The members that were behind the commit index when the leader last asked all members for a hash of their data.
+    /// When one of them has caught up, the leader asks again. The reason is that the member may have caught up through
+    /// a snapshot, and so skipped the `DigestCheck` entry that asked for its hash.
     lagging: Vec<u64>,
 }
 
@@ -138,9 +140,10 @@ impl Node {
         }
         rounds.next_ms = now_ms.saturating_add(interval_ms);
 
-        // Start a new comparison of the members' data in two cases: the data may have changed since the previous one,
-        // or a member that lagged at that time has caught up. If that member caught up through a snapshot, it skipped
-        // the previous `DigestCheck` entry, so its data is still unchecked.
+        // Compare the members' data again in two cases:
+        // - The data may have changed since the previous comparison.
+        // - A member was behind at the previous comparison, and has now caught up. If it caught up through a snapshot,
+        //   it skipped the previous `DigestCheck` entry, so its data is still unchecked.
         let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
         let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
@@ -176,11 +179,11 @@ impl Node {
         }
     }
 
-    /// Returns whether this member leads and no other member could supply a replacement store. That is so if there are
-    /// no other members, or if all of them are reachable but so far behind that they need a snapshot themselves.
-    ///
-    /// A new leader's member table may be incomplete, because an entry that adds a member may still be uncommitted. So
-    /// the leader concludes that there are no other members only after it has committed an entry in its own term.
+    /// Returns whether this member leads and no other member could supply a replacement store. There are two such
+    /// cases:
+    /// - All other members are reachable, but so far behind that they need a snapshot themselves.
+    /// - There are no other members. A new leader knows this only after it has committed an entry in its own term.
+    ///   Until then, its log may hold an uncommitted entry that adds a member.
     fn is_alone(&self) -> bool {
         let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
         self.consensus.is_leader()

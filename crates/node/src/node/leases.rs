@@ -35,9 +35,9 @@ impl Leases {
         let mut clocks = LeaseClocks::default();
         clocks.load(now_ms, records);
 
-        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. A member
-        // that starts for the first time after an import from etcd has never run, and so has forgotten none. Such a
-        // start is recognized by `remaining_s` (the time that a lease had left in etcd), which only an import sets.
+        // Renewals are kept only in memory, so a starting member normally assumes that it has forgotten some. The
+        // exception is the first start after an import from etcd, because the member has never run before. Only an
+        // import sets `remaining_s` (the time that a lease had left in etcd), so that field reveals such a start.
         let is_first = records.iter().any(|record| record.remaining_s > 0);
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
@@ -56,9 +56,11 @@ impl Node {
         self.feature_level >= FeatureLevel::V0_3
     }
 
-    /// Returns whether the current leader has begun to renew leases. Heartbeats do not prove this: a new leader sends
-    /// them at once, but renews nothing until it has applied the first entry of its term and collected the lease
-    /// deadlines from a quorum. Also returns `true` if there are no leases, or if renewals go through the log.
+    /// Returns whether the current leader has begun to renew leases. Always returns `true` if there are no leases, or
+    /// if renewals go through the log.
+    ///
+    /// A new leader sends heartbeats at once, but renews leases only later. It must first apply the first entry of its
+    /// term, and collect the lease deadlines from a quorum.
     pub(super) fn are_leases_served(&self) -> bool {
         let Leases { leader, copy, clocks, .. } = &self.leases;
         let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
@@ -155,16 +157,17 @@ impl Node {
         }
     }
 
-    /// Drives the recovery, in which a new leader collects the lease deadlines of the other voters. It starts once the
-    /// store has applied all entries of earlier terms, and ends once a quorum has sent its deadlines.
+    /// Lets a new leader collect the lease deadlines of the other voters, and then begin to serve lease requests. The
+    /// collection starts once the store has applied all entries of earlier terms. It ends once a quorum has sent its
+    /// deadlines.
     fn recover_leases(&mut self, now_ms: u64) {
         let is_current = self.is_store_current();
         let is_needed = self.renews_in_memory();
         let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
 
-        // Clients cannot renew leases during a change of leader, so that time must not count against their TTLs.
-        // `give_back` extends all leases by the time since `led_ms`, and sets `led_ms` to now. The first call covers
-        // the time without a leader. The second covers the time spent collecting the voters' deadlines.
+        // Clients cannot renew leases during a change of leader, so `give_back` extends all leases by the time that was
+        // lost. It is called twice below: first for the time without a leader, and then for the time spent collecting
+        // the voters' deadlines.
         let mut give_back = |clocks: &mut LeaseClocks| {
             clocks.postpone(now_ms, now_ms.saturating_sub(std::mem::replace(led_ms, now_ms)));
         };
@@ -227,9 +230,9 @@ impl Node {
     /// Returns whether every renewal that was acknowledged to a client is stored on a quorum of the current voters.
     /// Membership changes wait until this is true, so that no renewal is lost in an election.
     ///
-    /// A new leader collects the deadlines from a quorum. It learns of a renewal only if that quorum overlaps the
-    /// quorum that stored the renewal. The two quorums always overlap across one membership change, but may not across
-    /// two.
+    /// Without the wait, two changes in a row could lose a renewal. For example, the voters are A, B and C, and only A
+    /// and B store a renewal. Then D and E are added. A new leader may now collect the lease deadlines from the quorum
+    /// C, D and E, and none of them knows of the renewal.
     pub(super) fn are_leases_replicated(&self) -> bool {
         let is_quorum = is_quorum_with(&self.consensus, self.config.id);
         !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))

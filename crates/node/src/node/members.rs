@@ -26,8 +26,8 @@ use quorate_store::meta::members::decode_change;
 const MAKE_VOTER: u32 = 0;
 const REMOVE: u32 = 1;
 const MAKE_LEARNER: u32 = 2;
-/// When a promoted learner replaces the leader as a voter, the leader waits this many ticks before it transfers
-/// leadership. The learner needs this time to hear of its promotion, because only a voter can campaign.
+/// Ticks that a leader waits before it transfers leadership, when it is being replaced by a newly promoted learner. The
+/// learner needs this time to hear that it is a voter, because only a voter can campaign.
 const JOINT_TICKS: u64 = 2;
 /// A learner may be promoted once its last log index is at least this many tenths of the leader's last index. etcd uses
 /// the same threshold.
@@ -41,8 +41,8 @@ pub(super) struct Changes {
     commit_before: Option<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
-    /// The tick at which this leader last tried to transfer leadership because a membership change removes it. A leader
-    /// leaves its own removal to its successor.
+    /// The tick at which this leader last tried to transfer leadership for a membership change. A change that removes
+    /// the leader needs such a transfer, so that the next leader can carry out the removal.
     handed_over: Option<u64>,
     /// The tick at which this leader noticed that it is being replaced: the cluster is in a joint configuration (old
     /// and new voters), and the leader is only among the old voters.
@@ -128,9 +128,9 @@ impl Node {
 
         match change.action() {
             Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
-            // This change replaces the leader with a learner, so leave it to the next leader. The exception is a leader
-            // that is the only voter, because no other member can lead yet. Such a leader proposes the change itself,
-            // and `hand_over_when_replaced` transfers leadership afterwards.
+            // This change promotes a learner and removes this leader, so the next leader must propose it. But if this
+            // leader is the only voter, no other member can lead yet. It then proposes the change itself, and
+            // `hand_over_when_replaced` transfers leadership afterwards.
             Action::Promote
                 if change.replaces == self.config.id
                     && members.check(change).is_ok()

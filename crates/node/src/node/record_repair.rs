@@ -49,8 +49,8 @@ impl Node {
         }
 
         if leader == 0 {
-            // A member that knows no leader may be cut off from the others, so unanswered requests do not prove that
-            // the records are lost. Wrap the request count around, so that it never reaches the limit for giving up.
+            // Never give up while no leader is known: this member may be cut off from members that have good copies.
+            // Wrap the request count around, so that it stays below the limit that is checked next.
             self.record_repair.asked %= others.len();
         }
         if self.record_repair.asked >= ROUNDS_MAX * others.len() {
@@ -74,8 +74,8 @@ impl Node {
 
     /// Passes another member's copies of the broken records to the store.
     ///
-    /// The copies may not repair every record, so the next member may be asked at once. The exception is the end of
-    /// each full pass over the other members. The next pass begins one election timeout after the last request.
+    /// The copies may not repair every record, so this also allows the request to the next member to go out at once.
+    /// But after every other member has been asked, the node waits one election timeout before it asks them all again.
     pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
         if self.record_repair.wanted.is_empty() {
             return;

@@ -11,12 +11,12 @@ use quorate_proto::quoratepb::{V2Change, V2Expire, V2Shift};
 use quorate_store::meta::feature_level::FeatureLevel;
 
 const NS_PER_MS: i64 = 1_000_000;
-/// Keys of the v2 API expire by a clock that the leader runs. If that clock differs from the wall clock by more than
-/// this many nanoseconds, the leader sets it to the wall-clock time.
+/// Maximum difference between the wall clock and the clock by which v2 keys expire, in nanoseconds. If the difference
+/// is larger, the leader sets the v2 clock to the wall-clock time.
 const DRIFT_NS_MAX: u64 = 500_000_000;
-/// Keys of the v2 API expire by a clock that the leader runs. While any key has a deadline, the leader writes that
-/// clock's time into the log at this interval. After a restart of all members, the clock resumes from the last time in
-/// the log, so it goes back by at most this interval.
+/// Interval at which the leader writes the time of the v2 clock (by which v2 keys expire) into the log, while any key
+/// has a deadline. After a restart of all members, the clock resumes from the last time in the log, so it goes back by
+/// at most this interval.
 const READING_INTERVAL_MS: u64 = 1_000;
 
 /// A clock's value, and the time on this member's steady clock at which it had that value.
@@ -37,13 +37,13 @@ impl Reading {
 /// The clock readings from which a member derives the v2 time, that is, the time by which keys of the v2 API expire.
 #[derive(Debug, Default)]
 pub(super) struct V2Clock {
-    /// The v2 time in the newest applied entry that has one, and the moment at which this member applied that entry.
-    /// The leader wrote the entry a little earlier, so a clock that continues from this reading is slightly behind the
-    /// leader's clock.
+    /// The most recent v2 time that this member has applied from the log, and the moment at which it applied that
+    /// entry. The leader wrote the entry a little earlier, so this reading is slightly behind the leader's clock.
     pub(super) applied: Option<Reading>,
     time_of_day: Option<Reading>,
-    /// The clock by which v2 keys expire. This member runs it only while it leads. A new leader continues from the last
-    /// time that was written into the log, so this is `None` until the store has applied all entries of earlier terms.
+    /// The clock by which v2 keys expire, or `None` if this member does not lead. A new leader starts this clock from
+    /// the last time in the log. It knows that time only once its store has applied all entries of earlier terms, so
+    /// the field stays `None` until then.
     own: Option<Reading>,
     /// Index of this leader's newest `V2Expire` entry. The leader proposes the next one only after this one is applied.
     expiry_index: u64,
@@ -66,10 +66,10 @@ impl V2Clock {
     }
 
     /// Replaces the timestamp of a v2 write with the current time on the leader's v2 clock. Shifts the write's deadline
-    /// by the same amount, so that the TTL stays the same.
+    /// by the same amount, so that the TTL stays the same. Does nothing below feature level 3, which has no v2 clock.
     ///
-    /// Returns `false` if the write must wait until `take_v2_clock` has started the clock. Below feature level 3 there
-    /// is no v2 clock, so the write stays unchanged and the result is `true`.
+    /// Returns whether the write may be proposed now. The result is `false` if the write needs the clock and
+    /// `take_v2_clock` has not started it yet.
     pub(super) fn stamp(&self, now_ms: u64, level: FeatureLevel, change: &mut V2Change) -> bool {
         let Some(own) = self.own else { return level < FeatureLevel::V0_3 };
 

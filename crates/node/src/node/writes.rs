@@ -29,8 +29,8 @@ const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 /// A log write that is not durable yet.
 pub(super) struct Write {
     number: u64,
-    /// Number of the newest `Round` (one batch of Raft's output, a `Ready` in the `raft` crate) that waits for this
-    /// write. When the write completes, that number is reported to Raft as persisted.
+    /// Number of the newest `Round` that waits for this write. A `Round` is one batch of Raft's output (a `Ready` in
+    /// the `raft` crate). When the write completes, the node tells Raft that this round is durable.
     pub(super) round: u64,
     /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
@@ -103,9 +103,9 @@ impl Node {
         if round.must_sync || changes_members {
             self.write_number += 1;
             if let Some(point) = &round.snapshot {
-                // The committed entries in `applies_held` precede the snapshot, so pass them to the store first.
-                // Normally they wait until the commit index is on disk, so that a crash cannot undo them. That wait is
-                // unnecessary here, because the snapshot includes these entries and is durable once installed.
+                // The store must apply the entries in `applies_held` before it installs the snapshot, so release them
+                // now. They were waiting for the commit index to reach the disk, so that a crash could not undo them.
+                // The snapshot gives the same protection: it includes these entries, and is durable once installed.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
                 self.effects.extend(held);
                 self.proposals.skipped_entries(point.index);
@@ -243,8 +243,8 @@ impl Node {
 
         let Some(round) = round else { return };
         self.consensus.persisted(round);
-        // Raft's applied index is capped at the last durable entry, so it may lag behind the store's applied index.
-        // More entries are durable now, so report the store's index to Raft again.
+        // Report the store's applied index to Raft again. `Consensus::applied` caps the index at the last durable
+        // entry, and more entries have just become durable.
         self.consensus.applied(self.applied);
         let persisted = self.consensus.persisted_index();
         while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
@@ -253,8 +253,11 @@ impl Node {
         self.send(messages);
     }
 
-    /// Drops the oldest applied entries from the log in memory, until the applied entries fit into `log_bytes_max`.
-    /// The limit is [`CATCH_UP_FACTOR`] times higher for entries that a follower needs to catch up from a snapshot.
+    /// Drops the oldest applied entries from the log in memory, until the remaining applied entries fit into
+    /// `log_bytes_max`.
+    ///
+    /// Entries that a follower needs after a snapshot are kept longer. They are dropped only if the applied entries
+    /// exceed [`CATCH_UP_FACTOR`] times that limit.
     pub(super) fn trim(&mut self) {
         let pinned = self.snapshots.pins.values().map(|pin| pin.index);
         let keep_after = pinned.chain(self.snapshots.built.map(|built| built.index)).min();
@@ -297,10 +300,10 @@ impl Node {
     }
 }
 
-/// Returns the log that the node starts with: the recovered log, if it contains the store's last applied entry.
+/// Returns the log that the node starts with. Normally this is `log`, which was recovered from disk.
 ///
-/// If it does not, returns an empty log that starts after that entry. This happens when the store installed a snapshot,
-/// and the member crashed before it recorded the snapshot in the log.
+/// If `log` lacks the store's last applied entry, the result is an empty log that starts after that entry. This happens
+/// when the store installed a snapshot, and the member crashed before it recorded the snapshot in the log.
 pub(super) fn log_of_store(log: Recovered, store: &Position) -> StartLog {
     assert!(
         log.start.index <= store.applied_index,

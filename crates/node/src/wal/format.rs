@@ -20,9 +20,8 @@ pub(super) const FIRST_FRAME_OFFSET: u64 = 4096;
 pub(super) const FRAME_ALIGNMENT: u64 = 8;
 /// Length of a frame's header, in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 32;
-/// The frame number that identifies an end mark, which is an empty frame that means "another segment follows". The
-/// writer appends it to a segment after creating the next segment. So if recovery finds an end mark in the last
-/// segment, a newer segment file is missing.
+/// The frame number of an end mark: an empty frame that closes a segment. It is written only after the next segment was
+/// created. So if recovery finds this frame in the last segment, a newer segment file is missing.
 pub(super) const SUCCEEDED: u64 = u64::MAX;
 /// Length of a segment's header, in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 80;

@@ -52,9 +52,10 @@ impl Held {
         self.release(disk, folder)
     }
 
-    /// Sets `from`, the index of the first entry that the backup needs, and `bytes_max`, the limit on the total size of
-    /// the segments that are kept for the backup. Then deletes those segments, oldest first, until the oldest one has
-    /// an entry at or after `from` and the total size is within the limit.
+    /// Sets which old segments to keep for the backup, and deletes the others.
+    ///
+    /// - `from` is the first entry that the backup needs. The oldest segments are deleted if they end before it.
+    /// - `bytes_max` limits the total size of the kept segments. Above this limit, the oldest are deleted too.
     pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
         self.from = Some(from);
         self.bytes_max = bytes_max;

@@ -123,9 +123,11 @@ impl LogReader {
         Self { disk, folder: folder.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
     }
 
-    /// Returns consecutive entries that start at the index `from` and have about `bytes_max` bytes in total. The result
-    /// ends at or before `applied`, the last index that this member's store has applied. If the entry `from` is gone
-    /// from the log, the result starts at the next entry that still exists.
+    /// Returns consecutive entries, beginning at the index `from`. If that entry is gone from the log, begins at the
+    /// next entry that still exists.
+    ///
+    /// Stops after about `bytes_max` bytes. Returns no entry after `applied`, the last index that this member's store
+    /// has applied.
     pub fn read(&mut self, from: u64, applied: u64, bytes_max: usize) -> Result<Vec<LogEntry>, DiskError> {
         if self.place.is_none() || from != self.next {
             self.seek(from)?;
@@ -154,9 +156,9 @@ impl LogReader {
             } else if is_end {
                 break;
             } else if !self.advance()? {
-                // The whole log has been read. Every applied entry is committed, even if the commit index in the log
-                // lags behind, so raise `committed` to `applied`. Raising it earlier would be unsafe, because an unread
-                // frame could still replace an entry in `self.entries`.
+                // The whole log has been read, so the buffered entries up to `applied` are the ones that the store
+                // applied. They are committed, even if the commit index in the log is lower. This is safe to conclude
+                // only at the end of the log, because an unread frame could replace a buffered entry.
                 self.committed = self.committed.max(applied);
                 is_end = true;
             }
@@ -214,10 +216,10 @@ impl LogReader {
             ReadRecord::Position { index, term } => {
                 let last = self.entries.back().map_or((self.next - 1, term), |entry| (entry.index, entry.term));
                 if last != (index, term) {
-                    // A `Position` record names the last entry of the previous segment. Here that is not the last entry
-                    // that this reader has seen. There are two possible causes:
+                    // This segment continues after the entry `index`, but this reader expected another position. There
+                    // are two possible causes:
                     // - The writer deleted segments that this reader had not read. `continue_after` skips the gap.
-                    // - `seek` set `next` to an entry in the middle of this segment. `continue_after` does nothing.
+                    // - The reader was asked to start in the middle of this segment. `continue_after` does nothing.
                     self.continue_after(index);
                 }
             }

@@ -32,8 +32,8 @@ pub(super) struct LogFiles {
     /// Whether `recovered.start` comes from a snapshot record. If so, a later entry at or below that index is an error,
     /// because it would overwrite an entry that the snapshot contains.
     start_is_snapshot: bool,
-    /// Whether any record has been replayed. Each segment starts with a `Position` record. While this flag is false,
-    /// that record sets the start of the log. Afterwards, a `Position` record must match the last replayed entry.
+    /// Whether any record has been replayed. The first record is a `Position`, which sets the start of the log. Every
+    /// later segment also begins with a `Position`, but that one must match the last replayed entry.
     has_records: bool,
 }
 
@@ -98,9 +98,8 @@ pub(super) struct Salvaged {
     pub(super) recovered: Recovered,
     /// The first damage that was found, if any.
     pub(super) damage: Option<DiskError>,
-    /// The sequence number of the segment at which `recovered` starts. It is set only if the log could be read from
-    /// that segment to its end. It is `None` if `recovered` holds only the part before the damage, or if nothing was
-    /// usable.
+    /// The sequence number of the segment at which `recovered` starts, if `recovered` reaches the end of the log. It is
+    /// `None` if `recovered` stops at the damage, or if nothing was usable.
     pub(super) first_sequence: Option<u64>,
 }
 
@@ -115,8 +114,8 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
     for sequence in sequences(disk, folder).unwrap_or_default() {
         let mut found = LogFiles::default();
         match replay_all(disk, folder, identity, sequence, &mut found) {
-            // The replayed log is usable if it starts no later than the entry after `applied_index`. It must also have
-            // at least one record, because otherwise its start and Raft's hard state are unknown.
+            // The replayed log is usable if no entries are missing between `applied_index` and its start. It must also
+            // have at least one record, because otherwise its start and Raft's hard state are unknown.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
                 return Salvaged { recovered: found.recovered, damage, first_sequence: Some(sequence) };
             }
@@ -299,14 +298,15 @@ fn ensure_end(segment: &Segment, end: u64, next_frame: u64) -> Result<(), DiskEr
     Ok(())
 }
 
-/// Returns whether a frame that was found `distance` bytes after the end of the log can be a real frame.
+/// Returns whether bytes that look like a frame, `distance` bytes after the end of the log, can be a real frame.
 ///
 /// Only format version 1 needs this check. Its frames do not start with a secret random number, so an old client value
 /// in a reused segment file can look like a frame.
 ///
-/// A real frame with the number `SUCCEEDED`, which means "another segment follows", lies at distance 0. Any other real
-/// frame must leave room for the frames before it. For example, if `next_frame` is 7 and `number` is 10, `distance`
-/// must have room for at least the headers of frames 7, 8 and 9.
+/// The frame's `number` must fit its position:
+/// - The frame that closes a segment (number `SUCCEEDED`) must directly follow the log, at distance 0.
+/// - Any other frame must leave room for the frames before it. For example, if `next_frame` is 7 and `number` is 10,
+///   `distance` must have room for at least the headers of frames 7, 8 and 9.
 fn may_be_genuine(number: u64, next_frame: u64, distance: u64) -> bool {
     let between_max = distance / FRAME_HEADER_BYTES as u64;
     if number == SUCCEEDED { distance == 0 } else { number.saturating_sub(next_frame) <= between_max }
@@ -380,9 +380,9 @@ impl LogFiles {
                     entry.index, log.start.index
                 ));
             }
-            // `entry` lies at or before the start of the replayed log. This happens if a new leader overwrote the log
-            // from `entry.index` on, and the segment with the old entry at that index has since been removed. All
-            // entries replayed so far have higher indexes, so they were overwritten too.
+            // `entry` overwrites an entry whose segment has since been removed. For example, replay has read the
+            // entries 11 and 12 from the oldest remaining segment, and then finds an entry 9 from a new leader. That
+            // entry replaces everything that was replayed so far.
             //
             // A segment is removed only after the store has applied every index in it. So the store has already applied
             // `entry.index`, and the log can start right after `entry`.
