@@ -5,20 +5,19 @@
 //! request, so a read that arrives during the pause would have to wait until the pause ends.
 //!
 //! This module detects a client that sends progress requests in this rhythm, and gives its stream extra notifications
-//! during each pause. After the pause they are not needed, because the API server can send a new request at once. So a
-//! stream needs no timer and costs nothing while the API server serves no reads.
+//! during each pause. After the pause they are not needed, because the API server can send a new request at once.
 //!
-//! A timer triggers the extra notifications. The reads cannot trigger them, because the client spreads its reads over
-//! all members. Most reads never reach the member that serves the watch.
+//! During the pause, a timer makes the stream ask the store's watch hub which revision its watchers have reached. Each
+//! such query is called a check. The reads themselves cannot trigger the checks, because the API server sends most of
+//! its reads to other members. While the API server serves no reads, no timer runs and the checks cost nothing.
+//!
+//! The result of a check is sent to each watcher under its own watch id, so a client cannot mistake it for the reply to
+//! a progress request. It looks like a periodic notification for `progress_notify`, and the API lets the server choose
+//! how often to send those.
 //!
 //! Only clients that use Go's gRPC library, as the API server does, get extra notifications. This excludes Quorate's
 //! gRPC proxy, which would forward them to all clients that share a watch. The proxy of release 0.2.0 could even send a
 //! client a notification that is older than the events that the client has already received.
-//!
-//! Only the store's watch hub decides which revision a stream has reached. This module just asks the hub more often;
-//! each such query is called a check. The result of a check is sent to each watcher under its own watch id, so a client
-//! cannot mistake it for the reply to a progress request. It looks like a periodic notification for `progress_notify`,
-//! and the API lets the server choose how often to send those.
 
 use crate::request::every;
 use std::collections::BTreeSet;
@@ -26,14 +25,15 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 use tokio::time::Interval;
 
-/// How often a stream that gets extra progress notifications asks the store's watch hub which revision it has reached.
+/// Time between two checks. In a check, the stream asks the store's watch hub which revision its watchers have reached,
+/// and may send the answer as an extra progress notification.
 const CHECK_PERIOD: Duration = Duration::from_millis(5);
 
-/// Number of times that a stream with extra progress notifications asks the watch hub for its revision after each
-/// progress request of the client. Each answer can become one such notification.
+/// Number of checks (queries to the watch hub) that follow one progress request of the client. Each check can produce
+/// one extra progress notification.
 ///
-/// The Kubernetes API server pauses for 100 ms after a progress request, and needs the notifications during that pause.
-/// At one check per `CHECK_PERIOD`, the checks last 150 ms. The additional 50 ms cover a pause that ends late.
+/// At one check per `CHECK_PERIOD`, the checks last 150 ms. This covers the 100 ms for which the Kubernetes API server
+/// pauses after a progress request, plus 50 ms in case the pause ends late.
 const CHECKS_PER_REQUEST: u32 = 30;
 
 /// A progress request counts as rapid if it follows the previous one within this time. The requests of a client that
@@ -47,8 +47,8 @@ const RAPID_REQUESTS_MIN: u32 = 2;
 /// If a client sends no progress request for longer than this, its count of rapid requests is reset to 0.
 const IDLE_GAP_MAX: Duration = Duration::from_secs(10);
 
-/// Maximum number of watchers on a stream that gets extra progress notifications. The limit bounds their cost, because
-/// each watcher needs a response of its own.
+/// A stream with more watchers than this gets no extra progress notifications. They would cost too much, because each
+/// watcher needs a response of its own.
 const WATCHERS_MAX: usize = 8;
 
 /// The recipients of a progress notification from the store's watch hub.
@@ -72,8 +72,8 @@ pub(super) struct EagerProgress {
     rapid_requests: u32,
     /// Whether the client still waits for the reply to its latest progress request.
     is_reply_owed: bool,
-    /// Whether the stream has ever asked the watch hub for progress without a request from the client (see
-    /// `poll_check`). While this is false, each progress notification for the whole stream is a reply to the client.
+    /// Whether `poll_check` has ever triggered a query for an extra progress notification. If it has not, every
+    /// notification for the whole stream must be the reply to a progress request of the client.
     has_checked: bool,
     checks_left: u32,
     /// At each tick, the stream asks the watch hub for its revision, to send an extra progress notification. The timer
@@ -111,9 +111,8 @@ impl EagerProgress {
         self.checks_left = if self.rapid_requests >= RAPID_REQUESTS_MIN { CHECKS_PER_REQUEST } else { 0 };
     }
 
-    /// Returns whether the stream must now ask the watch hub for its revision, to send an extra progress notification.
-    /// If more such checks are scheduled, the task is woken when the next one is due. `watchers` is the stream's number
-    /// of watchers.
+    /// Returns whether a check is due: the stream must then ask the watch hub for an extra progress notification. Also
+    /// arranges to wake the task for the next check, if there is one. `watchers` is the stream's number of watchers.
     pub(super) fn poll_check(&mut self, cx: &mut Context<'_>, watchers: usize) -> bool {
         if !self.serves(watchers) {
             self.checks_left = 0;

@@ -24,15 +24,14 @@ use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
 use std::time::Instant;
 
-/// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read, in the store's units of
-/// work (see its `apply::cost`). A more expensive transaction that contains writes goes straight to the Raft log.
+/// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read. A more expensive one is
+/// proposed without that attempt. The unit is the store's "work" (see its `apply::cost`).
 const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Converts between two units of CPU time. The store's unit is "work" (see its `apply::cost`). The unit of the thread's
-/// scheduler (`turns::made`) is the time to encode one byte of a reply. Divide the store's work by this constant before
-/// reporting it to the scheduler.
+/// Divisor that converts the store's estimates of CPU time into the unit of the thread's scheduler (`turns::made`). The
+/// store counts bytes visited (see its `apply::cost`), and the scheduler counts bytes of replies encoded.
 const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
@@ -69,8 +68,8 @@ pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Re
 
 /// Reads a key or a range of keys.
 ///
-/// Encoding a large reply keeps the thread busy. So if the reply may be large, this function waits until the thread's
-/// scheduler picks this connection (`turns::next`). The code that encodes the reply need not wait again.
+/// If the reply may be large, this function also waits until the thread's scheduler (`turns::next`) lets this
+/// connection do expensive work. The caller may therefore encode the reply at once.
 pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
     if !request.range_end.is_empty() {
         return Box::pin(read_many(call, request)).await;
@@ -160,15 +159,15 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
 }
 
-/// Tries to serve a transaction that contains writes as a linearizable read, so that it needs no Raft log entry. This
-/// is possible if the transaction's comparisons choose only branches without writes.
+/// Tries to serve a transaction as a linearizable read, although it contains writes. This works if its comparisons
+/// choose only branches without writes, and it saves a Raft log entry.
 ///
-/// Returns `None` if the transaction must be proposed. Also returns `None` if reading the store fails, so that the
-/// client gets the result of a proposal instead of that error.
+/// The comparisons are evaluated twice:
+/// 1. On the local state, which may be stale. This only decides whether to try.
+/// 2. After this member has caught up with the leader (the read barrier). This produces the reply, from one revision.
 ///
-/// The comparisons are evaluated twice. The first evaluation uses possibly stale local state, and only decides whether
-/// to try. The second runs after this member has caught up with the leader (the read barrier), and produces the reply
-/// from a single revision.
+/// Returns `None` if the caller must propose the transaction. A failed read of the store also gives `None`: the client
+/// sent a write, so it should not get a read error.
 async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Option<TxnAnswer>, Status> {
     let Operation::Txn(request) = operation else { return Ok(None) };
     // Do not try to serve an expensive transaction as a read, because that work is wasted if the transaction turns out
@@ -191,8 +190,7 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
 
     match call.member().read_barrier().await {
         // The read barrier was refused, for example because the cluster has no leader. The client sent a write, so it
-        // should get the result of a write, not a read error. Returning `None` makes the caller propose the
-        // transaction.
+        // should not get a read error. Let the caller propose the transaction instead.
         Err(CallError::Refused(_)) => return Ok(None),
         confirmed => confirmed?,
     }

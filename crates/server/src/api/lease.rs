@@ -42,8 +42,8 @@ const RENEWALS_MAX: usize = 256;
 /// Maximum size of a response that lists a lease's keys, in bytes. The response is built whole in memory.
 const KEYS_BYTES_MAX: usize = 128 << 20;
 
-/// Listing one key or lease takes about as long as encoding this many bytes of a reply. The handlers report this cost
-/// to the thread's scheduler (`turns::made`), which measures all work in bytes.
+/// CPU cost of listing one key or lease, as reported to the thread's scheduler (`turns::made`). The unit is the time to
+/// encode one byte of a reply.
 const LISTING_WORK: usize = 256;
 
 pub(super) async fn grant(call: &Authorized, request: LeaseGrantRequest) -> Result<Bytes, Status> {
@@ -103,9 +103,11 @@ struct Renewals<B> {
     request: Arc<Request>,
     reader: MessageReader<B>,
     under_way: FuturesOrdered<BoxFuture<'static, Result<Bytes, Status>>>,
-    /// Whether the member must process the next renewal at once (`Awaited`), or may delay it to form a batch
-    /// (`Background`). Only a stream's first renewal is `Awaited`: it may be a one-off renewal for which the
-    /// application waits. Later renewals on the same stream are usually periodic, and far from the lease's deadline.
+    /// The urgency of the next renewal:
+    /// - The stream's first renewal is `Awaited`, so the member processes it at once. It may be a one-off renewal for
+    ///   which the application waits.
+    /// - Later renewals are `Background`, so the member may delay them to form a batch. They are usually periodic, and
+    ///   far from the lease's deadline.
     urgency: Urgency,
     /// Set when the client has closed its side of the stream (`Ok`) or the call has failed (`Err`).
     end: Option<Result<(), Status>>,

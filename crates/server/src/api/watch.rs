@@ -59,12 +59,12 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Handling this many takes well under a millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// Handling one request takes about as long as encoding this many bytes of a reply. The stream reports this cost to the
-/// thread's scheduler (`turns::made`), which measures all work in bytes.
+/// CPU cost of handling one request, as reported to the thread's scheduler (`turns::made`). The unit is the time to
+/// encode one byte of a reply.
 const REQUEST_WORK: usize = 4 << 10;
 
-/// Sending one event, not counting its contents, takes about as long as encoding this many bytes of a reply. The stream
-/// reports this cost to the thread's scheduler (`turns::made`), which measures all work in bytes.
+/// Fixed CPU cost of sending one event, as reported to the thread's scheduler (`turns::made`). It excludes the event's
+/// contents. The unit is the time to encode one byte of a reply.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
@@ -131,8 +131,8 @@ struct DeferredRequest {
     bytes: Bytes,
 }
 
-/// A request to create a watcher may have to wait twice: for this member to catch up with the leader, and for a rate
-/// limit. Its stage records which waits are over, so that they are not repeated.
+/// The progress of a request to create a watcher. The request may have to wait for this member to catch up with the
+/// leader, and then for a rate limit. The stage ensures that neither wait is repeated.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     New,
@@ -205,9 +205,9 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
             }
         }
 
-        // A progress notification tells the client that it has received all events up to some revision. The watch hub
-        // chooses that revision, and does not know that events still wait in `unsent` or `large`. So request a
-        // notification only if both are empty.
+        // Ask the watch hub for a progress notification only if no events wait in `unsent` or `large`. The notification
+        // tells the client that it has received all events up to some revision. But the hub counts the waiting events
+        // as delivered, so it could name too high a revision.
         if call.unsent.is_empty() && call.large.is_empty() && call.eager.poll_check(cx, call.sizes.len()) {
             call.request_progress(&mut chunk, Instant::now());
         }
@@ -291,9 +291,9 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
 
         // Some events may have to wait for a later poll. Count them against the connection's memory limit.
         if !self.unsent.is_empty() || !self.large.is_empty() {
-            // `large` holds one batch of events for each of its watchers. Watchers of the same keys share their events,
-            // so a sum of the batches could count the same memory many times. Use the size of the largest batch as an
-            // estimate. Also count the buffer `read_ahead`, which can grow to about twice the message size limit.
+            // Count only the largest batch in `large`. Watchers of the same keys share their events, so the sum of all
+            // batches could count the same memory many times. Add the buffer `read_ahead`, which can grow to about
+            // twice the message size limit.
             let unread = self.large.iter().map(LargeEvents::held_bytes).max();
             let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
             self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);

@@ -20,9 +20,8 @@ use std::time::{Duration, Instant};
 /// A call that takes at least this long counts as slow, and is added to the list of notable calls that operators can
 /// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
 const SLOW: Duration = Duration::from_millis(100);
-/// A call counts as large if its request or reply has at least this many bytes. A large call is added to the list of
-/// notable calls that operators can query. Calls that are not timed, such as Watch and Lock, never count as large (see
-/// `Ended::took`).
+/// A call counts as large if its request or reply has at least this many bytes. Operators can query recent large calls.
+/// Calls whose duration is not measured, such as Watch and Lock, never count as large (see `Ended::took`).
 const LARGE_BYTES: u64 = 1_000_000;
 /// Maximum number of bytes that are copied from a request's key for the statistics. The statistics keep only the first
 /// `NAME_BYTES_MAX` bytes of a key (see `activity::ranking`), so this limit must not be lower than that one.
@@ -39,9 +38,9 @@ pub(super) struct Notes {
     key: OnceLock<Bytes>,
     /// The estimated number of keys that the call has read, written or deleted.
     keys_touched: AtomicU64,
-    /// The cost of a transaction that ran as a read, or the estimated cost of a write that was measured before its
-    /// proposal. It is counted in the store's units of work (see its `apply::cost`). Unlike `keys_touched`, it also
-    /// covers the keys that a transaction's comparisons visit.
+    /// The call's CPU cost, in the store's units of work (see its `apply::cost`). It is noted for transactions that run
+    /// as reads, and for writes whose cost is estimated before they are proposed. Unlike `keys_touched`, it includes
+    /// the comparisons of a transaction.
     txn_work: AtomicU64,
     /// The time for which the operator's rate limits have delayed the call.
     delay_microseconds: AtomicU64,
@@ -260,7 +259,7 @@ impl Request {
         }
     }
 
-    /// Returns the audit log if the call must be reported to it. Returns `None` if auditing is off.
+    /// Returns the audit log if auditing is on and the call must be reported to it.
     ///
     /// A read is reported only if it was refused, or if some audit rule may record reads. All other calls are reported.
     pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {

@@ -69,19 +69,18 @@ impl Authorized {
         self.admit_demand(demand, act)
     }
 
-    /// Returns whether the request seems to release a lock or to resign from an election. A request counts as such if
-    /// it deletes a single key that has a lease. A transaction does not count if its comparison currently fails,
-    /// because it would delete nothing.
+    /// Returns whether the request seems to release a lock or to resign from an election: it deletes a single key that
+    /// has a lease. Returns false for a transaction that would delete nothing because its comparison currently fails.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
         keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
     }
 
-    /// Like [`Self::admit`], but moves `self` into the boxed future if the call is delayed. The caller's own future
-    /// then needs no space for `self`, and stays small.
+    /// Like [`Self::admit`], but takes `self` by value. Returns:
+    /// - `Ok(self)` if the call may proceed at once.
+    /// - `Err(future)` otherwise. The future yields `self` after a delay, or the error that refuses the call.
     ///
-    /// Returns `Ok(self)` if the call may proceed at once. `Err` is not yet a refusal: it holds a future to await. That
-    /// future yields `self` after the delay, or the error that refuses the call.
+    /// During the delay, the boxed future holds `self`. This keeps the caller's own future small.
     pub(crate) fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
         match self.admit(act) {
             None => Ok(self),
@@ -129,9 +128,9 @@ impl Authorized {
             is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
         };
 
-        // Collect in `ahead` the rate limits that the call must wait for. Once one limit delays the call, add the
-        // remaining limits without calling `try_pass`. A successful `try_pass` would count the call against their rates
-        // now, although the call runs only later. `wait_for` tries them after the delay.
+        // Collect in `ahead` the first rate limit that delays the call, and all limits after it. Do not call `try_pass`
+        // on those later limits yet: it would count the call against their rates now, although the call runs only after
+        // the delay. `wait_for` checks them then.
         let mut ahead = Vec::new();
         for throttle in throttles.iter().filter(applies) {
             if throttle.limit.dry_run {
@@ -215,9 +214,8 @@ impl Gate {
     pub(crate) async fn keep_limits(self: Arc<Self>) {
         loop {
             beat::next(Duration::from_millis(500)).await;
-            // `current` is called for its side effect: it frees this member's state (the `Throttle`) of each limit that
-            // the operator has removed. Requests call `current` too, but only while some limit exists. So without this
-            // call, the state of the last removed limit would stay in memory.
+            // Call `current` for its side effect: it frees the state (`Throttle`) of each limit that the operator has
+            // removed. Requests call it only while some limit exists, so they would never free the last limit's state.
             self.throttles.current(self.handle.reader());
             if self.handle.reader().limits_mark() == 0 {
                 continue;
@@ -240,9 +238,8 @@ impl Gate {
     /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
     /// began before the block.
     ///
-    /// A connection stays open if it was opened after the operator last changed the limits. The block has applied to it
-    /// from the start, so it has no calls to end. Keeping it open lets the client receive the error that explains the
-    /// block.
+    /// A connection stays open if it is newer than the last change of the limits. It was blocked from the start, so it
+    /// has no calls to end. And its client needs the connection to receive the error that explains the block.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {

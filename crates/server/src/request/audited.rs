@@ -18,11 +18,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 impl Request {
-    /// Writes a finished call to the audit log. `message` is the request message. It is `None` if the call ended before
-    /// the message arrived, or if the client sends a stream of messages.
+    /// Writes a finished call to the audit log. `message` is the request message, or `None` if it never arrived or the
+    /// client sends a stream of messages.
     ///
-    /// Two kinds of call are written here only if they were refused: calls without a `message`, and the endless streams
-    /// `Watch`, `LeaseKeepAlive` and `Observe`.
+    /// This method skips the following calls, unless they were refused:
+    /// - calls without a `message`;
+    /// - the endless streams `Watch`, `LeaseKeepAlive` and `Observe`.
     pub(super) fn audit_call(&self, method: Method, message: Option<&Bytes>, outcome: Outcome<'_>) {
         let is_endless = matches!(method, Method::Watch | Method::LeaseKeepAlive | Method::Observe);
         let has_line = (message.is_some() && !is_endless) || matches!(outcome, Outcome::Refused(_));
@@ -173,9 +174,10 @@ fn describe(event: &mut Event<'_>, method: Method, message: &Bytes, txn_levels_m
     }
 }
 
-/// Adds to `keys` the keys that a transaction compares, and the keys of the branches that ran. `branches` yields one
-/// value for this transaction and for each nested one that ran: true if its comparisons succeeded. If the call ended
-/// with an error, `branches` is empty, and the keys of both branches are added.
+/// Adds a transaction's keys to `keys`: those of the branches that ran, and those of the comparisons.
+///
+/// `branches` yields the `succeeded` flag of this transaction, and then that of each nested transaction that ran. It is
+/// empty if the call ended with an error. In that case, the keys of both branches are added.
 fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Iterator<Item = bool>) {
     let operations = match branches.next() {
         Some(true) => txn.success,

@@ -67,8 +67,8 @@ impl Authorized {
         self.request.connection()
     }
 
-    /// Returns the handle of this member. Do not propose a client's command through the handle: [`Self::propose`] does
-    /// that, and also attaches the user and enforces the quota.
+    /// Returns the handle of this member. To propose a client's command, use [`Self::propose`] instead of the handle,
+    /// because that method attaches the user and enforces the quota.
     pub(crate) fn member(&self) -> &MemberHandle {
         &self.request.gate.handle
     }
@@ -123,9 +123,9 @@ impl Authorized {
         Ok(self.reader().authorize(caller.as_ref(), act)?)
     }
 
-    /// Checks after a read that the user still has the permission for `act`, and passes on the read's result if so.
-    /// Otherwise returns the permission error, so a client never sees data that was written after its permission was
-    /// revoked. The check is skipped if users and roles are unchanged since the authorization.
+    /// Returns the result of a read if the user still has the permission for `act`, and the permission error otherwise.
+    /// So a client never sees data that was written after its permission was revoked. The check is skipped if users and
+    /// roles have not changed since the request was authorized.
     pub(crate) fn confirmed<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
         if self.reader().auth_mark() != self.mark {
             self.check(act)?;

@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// Number of consecutive checks, one election timeout apart, that must find no leader before a call fails (as in etcd).
+/// If the client requires a leader, its call fails when this many checks in a row find none. The checks are one
+/// election timeout apart. etcd does the same.
 const CHECKS_WITHOUT_LEADER_MAX: u32 = 3;
 
 /// Detects when a streaming call must end. It must end if the server stops, or if the client requires a leader and this
@@ -61,8 +62,9 @@ impl Ending {
         }
     }
 
-    /// Returns the error that ends the call, once the server stops or once this member has had no leader for too long.
-    /// A missing leader counts only if the client requires one.
+    /// Polls for the error that ends the call:
+    /// - `STOPPED` when the server stops.
+    /// - `NO_LEADER` when the client requires a leader and this member has had none for too long.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);

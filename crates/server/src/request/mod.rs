@@ -64,9 +64,11 @@ use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Maximum total work (estimated CPU time to apply) of the writes in flight whose cost depends on the stored data. This
-/// is the capacity of the queue `Gate::costly_writes`. It exceeds `WORK_MAX`, the limit for a single write, so that
-/// light writes can proceed while the heaviest possible write is in flight.
+/// Capacity of `Gate::costly_writes`, the queue for writes whose cost depends on the stored data. It limits the total
+/// work (estimated CPU time to apply) of such writes in flight.
+///
+/// The capacity exceeds `WORK_MAX`, the limit for a single write, so that light writes can proceed beside the heaviest
+/// possible write.
 const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
@@ -170,8 +172,8 @@ impl Gate {
         self.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
     }
 
-    /// Returns the maximum nesting depth of a transaction, which is `--max-txn-ops` plus one for the outermost level. A
-    /// deeper transaction would exceed that flag anyway, because each nested transaction counts as an operation.
+    /// Returns the maximum nesting depth of a transaction: `--max-txn-ops`, plus one for the outermost level. Each
+    /// nested transaction counts as an operation, so a deeper transaction would have too many operations anyway.
     pub(crate) fn txn_levels_max(&self) -> usize {
         self.limits().txn_operations_max.saturating_add(1)
     }

@@ -13,8 +13,8 @@ use quorate_proto::method::Method;
 use std::sync::Arc;
 
 /// Assumed number of copies that a handler makes of a request's bytes. For example, the lock service copies a lock's
-/// name into keys, ranges and transactions. `decoded_bytes` includes these copies when it estimates a request's memory.
-/// For requests to the KV service, it assumes no copies.
+/// name into keys, ranges and transactions. `decoded_bytes` uses this number to estimate a request's memory, except for
+/// requests to the KV service.
 const COPIES: usize = 8;
 /// A decoded message up to this size needs no memory permit. The number of concurrent calls is limited, so all such
 /// messages together use little memory.

@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 use tracing::level_filters::LevelFilter;
 
-/// Size in bytes at which the log line of a slow transaction cuts off its description of the request.
+/// Approximate maximum length of a transaction's description in a log line, in bytes. The rest is cut off.
 const CONTENT_BYTES_MAX: usize = 2048;
 /// Maximum number of bytes of a key that are logged.
 const KEY_BYTES_MAX: usize = 256;

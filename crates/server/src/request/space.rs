@@ -2,8 +2,8 @@
 //! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused and raises the
 //! space alarm.
 //!
-//! [`quorate_store::meta::quota`] decides whether a write fits. [`quorate_store::reader::upkeep`] decides which writes
-//! may exceed the quota by a fixed margin, the reserve.
+//! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
+//! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
 
 use quorate_member::CallError;
 use quorate_member::MemberHandle;
@@ -32,9 +32,9 @@ const SMALL_BYTES: u64 = 4 << 10;
 pub(super) struct Space {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
     pending: AtomicU64,
-    /// The part of `pending` that belongs to writes that timed out or were cancelled. These writes may still be
-    /// applied, so their bytes stay reserved. To release the bytes, `wait_in_line` replicates a no-op command. Once
-    /// that is applied, each of these earlier writes has been applied or never will be.
+    /// The part of `pending` that was reserved by writes that timed out or were cancelled. These writes may still be
+    /// applied, so their bytes stay reserved. When another write needs the room, `wait_in_line` first makes sure that
+    /// they are no longer in flight, and then releases the bytes.
     abandoned: AtomicU64,
     /// The queue of writes that wait for room. The first write in the queue holds the lock.
     line: Mutex<()>,
@@ -50,8 +50,8 @@ pub(super) struct Reserved<'a> {
 }
 
 impl Reserved<'_> {
-    /// Records whether the write's outcome is known. If `may_be_applied` is true, the write may still be applied later,
-    /// and `drop` keeps its bytes reserved. Otherwise `drop` releases them.
+    /// Marks the write's outcome as known, unless the write may still be applied later (`may_be_applied`). `drop`
+    /// releases the reserved bytes only if the outcome is known.
     pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
         self.is_settled = !may_be_applied;
     }
@@ -166,12 +166,13 @@ impl Space {
     }
 }
 
-/// Returns whether the store may grow by `bytes`. This requires that the bytes fit into the quota, and that no
+/// Returns whether the store may grow by `bytes`. Returns false if the store would exceed the quota, or if a
 /// `SHORTAGE` alarm forbids growth.
 ///
-/// A member raises a `SHORTAGE` alarm when its store reaches the quota. Another member's alarm forbids growth until the
-/// alarm is cleared. This member's own alarm forbids growth only while its store is above 90 percent of the quota.
-/// Below that size the alarm can be cleared, and writes need not wait until that has happened.
+/// A member raises that alarm when its store reaches the quota. The effect depends on which member raised it:
+/// - Another member's alarm always forbids growth.
+/// - This member's own alarm forbids growth only while the store is above 90 percent of the quota. Below that, the
+///   alarm is due to be cleared, so it is ignored.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
     let live_bytes = reader.live_bytes();

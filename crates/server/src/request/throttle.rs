@@ -16,15 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// Sets the size of the burst that a rate limit allows after an idle period: the rate multiplied by this time. At 1,000
-/// calls per second, about 100 calls may pass at once.
+/// After an idle period, a rate limit allows a burst: as many calls at once as it normally allows in this time. For
+/// example, a limit of 1,000 calls per second allows a burst of about 100 calls.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// The capacity of the `FairQueue` (a fair semaphore) in which delayed calls wait. Each call acquires the whole
 /// capacity, so the queue acts as a lock. The call that holds the lock sleeps until the rate lets it pass.
 ///
-/// The queue divides this value by the number of connections. A large value keeps the rounding error small.
+/// The value is large to keep rounding errors small, because the queue divides it by the number of connections.
 const TURN: u64 = 1 << 16;
 
 /// This member's `Throttle` for each rate limit and each block that the operator has set.

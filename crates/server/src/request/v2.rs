@@ -191,8 +191,8 @@ impl V2Request {
         }
     }
 
-    /// Returns the v3 user that the request's password or certificate authenticates. The identity records the auth
-    /// revision (the version of the users and roles) that was used for this check.
+    /// Authenticates the request as a v3 user, by its password or its certificate. The returned `Identity` also records
+    /// which version of the users and roles (the auth revision) was used for this check.
     async fn v3_user(&self) -> Option<Identity> {
         let view = self.request.gate.handle.reader().auth();
         let name = match &self.authorization {

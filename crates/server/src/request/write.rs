@@ -30,8 +30,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Measuring a write's cost is about this many times faster than applying the write. `await_turn` uses this ratio to
-/// tell the thread's scheduler (`turns`) how much work the measuring took.
+/// Approximate ratio of the time to apply a write to the time to measure its cost. `await_turn` uses it to tell the
+/// thread's scheduler (`turns`) how much work the measuring took.
 const MEASURING_PART: u64 = 4;
 
 impl Authorized {
@@ -70,12 +70,11 @@ impl Authorized {
         Err(Error::OverAllowance.into())
     }
 
-    /// Measures the cost of a write, and adds a margin to get its allowance: the maximum cost with which the apply loop
-    /// will accept it. Then waits until the `costly_writes` queue grants a permit for that much work.
+    /// Computes a write's allowance, and waits until the `costly_writes` queue grants a permit for that much work. The
+    /// allowance is the measured cost plus a margin. The apply loop refuses the write if it costs more than that.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // This thread serves many connections, and they all wait while it estimates the cost of a write. So the
-        // connections take turns (`turns::next`), and the estimate stops when the cost exceeds `SHORT_WORK_MAX`. The
-        // cost of such a heavy write is estimated again on a blocking thread.
+        // Measuring delays all other connections of this thread. So wait for this connection's turn (`turns::next`),
+        // and stop measuring if the cost exceeds `SHORT_WORK_MAX`. In that case, measure again on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
@@ -168,12 +167,12 @@ impl Authorized {
     }
 }
 
-/// Holds a proposed write's permit from `Gate::costly_writes`. That queue limits how much work waits for the apply
+/// Holds a proposed write's permit from `Gate::costly_writes`, the queue that limits how much work waits for the apply
 /// loop.
 ///
-/// After a timeout or a cancellation the write may still be applied, so its permit must not be released yet. `drop`
-/// therefore replicates a no-op command first. Once the no-op is applied, the write has either been applied or is lost
-/// for good, and the permit is released.
+/// A write that timed out or was cancelled may still be applied, so it must keep its permit. `drop` therefore proposes
+/// a no-op command, and releases the permit afterwards. Once the no-op is applied, the earlier write has been applied
+/// or never will be.
 struct WorkUnderWay<'a> {
     member: &'a MemberHandle,
     permit: Option<Permit>,

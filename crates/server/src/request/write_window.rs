@@ -54,8 +54,9 @@ impl WriteWindow {
 }
 
 impl Authorized {
-    /// Returns whether the operation must wait for a place in the write window. It must if this connection floods the
-    /// member while another connection is lightly loaded. Lease commands and administrative commands never wait.
+    /// Returns whether the operation must wait for a place in the write window. That is the case if this connection
+    /// floods the member while another connection is lightly loaded. Lease commands and administrative commands never
+    /// wait.
     pub(super) fn gives_way(&self, operation: &Operation) -> bool {
         floods::is_crowded()
             && priority(operation) == Priority::Ordinary
