@@ -41,21 +41,20 @@ const KEEP_FACTOR: u64 = 3;
 /// `is_plain`). A larger transaction is always measured.
 const PLAIN_OPERATIONS_MAX: usize = 512;
 
-/// A margin for the work of a write. On the first attempt, the apply loop accepts 125 percent of the estimated work,
-/// plus this amount. The margin is needed because other clients may create keys after the write is measured and before
-/// it is applied.
+/// Extra work that a write may use beyond its estimate, because other clients may create keys between the estimate and
+/// the moment when the write is applied. On the first attempt, a write may use `1.25 * estimate + SPARE_WORK`.
 const SPARE_WORK: u64 = 256 << 10;
 /// A margin for the bytes that a write stores. Retry `n` may store `SPARE_STORED * 4^n` bytes more than estimated:
 /// 4 KiB, 16 KiB, and so on. The first attempt has no such margin.
 const SPARE_STORED: u64 = 1 << 10;
-/// Maximum number of attempts to propose one write. The apply loop refuses a write whose cost has grown beyond its
-/// allowance (its estimate plus margins), and the member then proposes it again. The margins `SPARE_WORK` and
-/// `SPARE_STORED` grow fourfold with each retry.
+/// Maximum number of attempts to propose one write. The apply loop refuses a write that costs more than its estimate
+/// plus a margin. The member then proposes the write again with larger margins; see [`allowance`].
 pub const ATTEMPTS_MAX: u32 = 6;
 
-/// A callback that hides the sizes of values that the user may not read. Given a key, it returns `None` if the user may
-/// read the key, and otherwise the size to assume for its value. If the cost depended on the true size, the user could
-/// infer that size by testing which writes are refused.
+/// A callback that keeps a cost estimate from revealing the size of a value that the user may not read. Without it, the
+/// user could infer that size by testing which writes are refused.
+///
+/// Given a key, it returns the size to assume for the key's value, or `None` if the user may read the key.
 pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 
 /// Returns whether an operation's cost depends on the stored data, and not only on the size of the request. Such an
@@ -134,9 +133,9 @@ impl Source<'_> {
 
     /// Returns whether visiting a key with these versions counts as work.
     ///
-    /// Outside the apply loop, every key counts. The apply loop leaves out keys that were deleted at or before the
-    /// compact revision, because it must compute the same cost on all members. Each member removes such keys from its
-    /// index in the background, so some members may still have them while others do not.
+    /// Outside the apply loop, every key counts. The apply loop skips keys that were deleted at or before the compact
+    /// revision. Compaction removes those keys from the index in the background, so only some members may still have
+    /// them. Counting them would give different costs on different members.
     fn counts(self, state: &State, versions: Versions<'_>) -> bool {
         let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
         matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)

@@ -13,11 +13,11 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-/// Maximum number of keys that `check` visits to compute how much room a transaction's deletions free for its puts.
-/// Deleted keys beyond this number count as freeing no room.
+/// Maximum number of deleted keys that `check` visits. A transaction's deletions can make room for its puts, and
+/// `check` visits the deleted keys to measure that room. Any further keys are assumed to free no room.
 ///
-/// The bound protects the apply loop. A refused transaction deletes nothing, so a client can send it again and again,
-/// and `check` visits the same keys each time.
+/// The bound protects the apply loop. A refused transaction deletes nothing, so a client could send it again and again,
+/// and make `check` visit the same keys each time.
 const VISITS_MAX: usize = 10_000;
 
 /// Checks the steps of a write against every limit on the keys or bytes under a prefix, and increments the `hits`
@@ -31,8 +31,8 @@ pub(super) fn check(state: &mut State, steps: &[Step<'_>]) -> Result<(), Error> 
         }
 
         // A dry-run limit only counts violations, and must never cause a refusal. So dry-run limits have their own
-        // budget of key visits. With a shared budget, a dry-run limit could use up all visits. An enforced limit could
-        // then not count the room that the write's deletions free, and might refuse a write that fits.
+        // budget of key visits. If they used up a shared budget, the check of an enforced limit would miss the keys
+        // that the write deletes, and could refuse a write that fits.
         let is_dry_run = tracked.limit.dry_run;
         if exceeds(state, tracked, steps, if is_dry_run { &mut dry_visits_left } else { &mut visits_left }) {
             state.limits.0[position].hits += 1;

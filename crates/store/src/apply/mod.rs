@@ -221,9 +221,8 @@ impl<'a> Applier<'a> {
         author: &[u8],
         run: impl FnOnce(&mut Change<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        // `author` says who made the write, and is stored with each changed key. Drop it if it is too long, or if the
-        // cluster is below feature level 3. Such a cluster may still run older releases, which cannot read a record
-        // that has an author.
+        // `author` says who made the write, and is stored with each changed key. Leave it out if it is too long. Also
+        // leave it out below feature level 3, because older releases cannot read a record that has an author.
         let is_kept = self.state.feature_level >= FeatureLevel::V0_3 && author.len() <= AUTHOR_BYTES_MAX;
         let author = if is_kept { author } else { &[] };
 
@@ -281,8 +280,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Done)
     }
 
-    /// Ends a lease and deletes its keys. Each deletion record stores an `Author` message that says who deleted the key
-    /// and why. That message combines the command's author, the lease's id and the fields that are set in `cause`.
+    /// Ends a lease and deletes its keys. Each deletion is stored with an `Author` message that says who deleted the
+    /// key and why. That message is the command's author, extended by the lease's id and by the fields set in `cause`.
     fn end_lease(&mut self, id: i64, cause: Author) -> Result<ReplyBody, Failure> {
         let keys = self.state.leases.end(id)?;
         self.note_lease(0x13, id);
@@ -512,9 +511,8 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::LeaseExpire(_)
         | Operation::V2Change(_)
         | Operation::V2Expire(_) => true,
-        // `V2Shift` stays allowed. When the leader adjusts the clock by which v2 keys expire, it proposes this command
-        // to move all deadlines by the same amount. If an alarm refused the command, the clock would move without the
-        // deadlines, and keys would expire at the wrong time.
+        // `V2Shift` stays allowed. When the leader adjusts the clock by which v2 keys expire, this command moves all
+        // deadlines by the same amount. If an alarm refused it, keys would expire at the wrong time.
         Operation::V2Shift(_) => false,
         Operation::LeaseRenew(_)
         | Operation::FeatureLevelSet(_)

@@ -67,8 +67,8 @@ pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Optio
     (!writes).then_some(steps)
 }
 
-/// Returns whether a range request in a transaction asks for a specific revision that is not below `compact_revision`.
-/// Both branches and all nested transactions count.
+/// Returns whether any range request in a transaction names a revision at or above `compact_revision`. Looks at both
+/// branches and at all nested transactions.
 pub(crate) fn names_revision(request: &TxnRequest, compact_revision: i64) -> bool {
     request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
         Some(Request::RequestRange(range)) => range.revision >= compact_revision.max(1),
@@ -87,9 +87,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                 check_lease(state, put)?;
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
-                // deletes that key. Request validation has already refused most such transactions. This check is still
-                // needed because validation, as in etcd, overlooks a deletion whose range extends to the end of the key
-                // space.
+                // deletes that key. Request validation catches most such transactions. But, as in etcd, validation
+                // misses a deletion whose range extends to the end of the key space.
                 if keeps_previous(put) && deleted.contains(&put.key) {
                     return Err(Error::KeyNotFound);
                 }
@@ -202,9 +201,11 @@ fn reads_late(steps: &[Step<'_>], answer: bool) -> bool {
     })
 }
 
-/// Reads and discards the stored values that the steps will need, to find a damaged record before the first write. A
-/// transaction cannot be rolled back, but one that has written nothing can be retried after the record is repaired.
-/// Does nothing if no step after the first write reads a value.
+/// Reads the stored values that the steps will need, only to find a damaged record before the first write. Does nothing
+/// unless a step after the first write reads a value.
+///
+/// A transaction cannot be rolled back. But if it has written nothing yet, it can be retried after the record is
+/// repaired.
 pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], answer: bool) -> Result<(), Failure> {
     if !reads_late(steps, answer) {
         return Ok(());

@@ -40,9 +40,8 @@ pub struct Leases {
     by_id: BTreeMap<i64, Lease>,
     /// Keys that refer to a nonexistent lease, grouped by lease id. Data imported from etcd may contain such keys.
     ///
-    /// If a lease with that id is granted later, `grant` attaches the keys to it. This keeps all members in agreement.
-    /// A member that restarts after the grant attaches the keys in any case, because their records name the lease. So a
-    /// member that keeps running must attach them, too.
+    /// If a lease with that id is granted later, `grant` attaches the keys to it. Otherwise members would disagree
+    /// after one of them restarts, because a restart attaches every key to the lease that its record names.
     ///
     /// No set in the map is empty. The map is not persisted; loading the store rebuilds it.
     unclaimed: BTreeMap<i64, BTreeSet<Bytes>>,

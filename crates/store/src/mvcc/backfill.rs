@@ -1,9 +1,9 @@
 //! Loads the older versions of the keys in the background, so that a long history does not slow down the store's
 //! startup.
 //!
-//! The key index is saved in two files. `INDEX` holds all versions of each key, and `KEYS` holds only the newest
-//! version of each key that is not deleted. A store with a long history starts from `KEYS`. The revision at which that
-//! file shows the keys is called the *floor*. The store can then apply writes, and serve reads at or above the floor.
+//! The key index is saved in two files. `INDEX` holds all versions of each key. `KEYS` holds only the keys that exist
+//! at one revision, called the *floor*, with one version each. A store with a long history starts from `KEYS`. It can
+//! then apply writes at once, and serve reads at or above the floor.
 //!
 //! The *backfill* loads the rest. It builds a second, complete key index from `INDEX` and from the segments' footers,
 //! which list the records of each segment. Then it moves the older versions from that index into the store's own index.
@@ -27,11 +27,11 @@ use std::sync::atomic::{AtomicI64, AtomicU64};
 /// Pass this revision to [`Core::load_history`] to load all versions. That includes versions below the compact revision
 /// that compaction has not yet removed from the key index.
 pub(crate) const WHOLE_HISTORY: i64 = 0;
-/// The amount of work, counted in bytes, that [`Core::load_history`] does in one step. It releases its locks between
-/// steps, so that other threads can take them.
+/// The work budget, in bytes, for each step of [`Core::load_history`]. The locks are released between steps, so that
+/// other threads can take them.
 const STEP_BYTES: usize = 256 << 10;
-/// The cost of loading one entry of a segment's footer, or of moving one key's older versions into the key index.
-/// A step of the backfill charges this many bytes against its `bytes_max` for each.
+/// Converts a step's budget from bytes to items: a step handles up to `bytes_max / ENTRY_COST_BYTES` items. An item is
+/// one entry of a segment's footer, or one key whose older versions move into the key index.
 const ENTRY_COST_BYTES: usize = 256;
 
 /// The progress of the backfill, which loads the older versions of the keys after startup. Any thread may run its next
@@ -43,7 +43,8 @@ pub(crate) struct Backfill {
     /// The current stage, or `None` once the backfill has ended. A thread that needs both this lock and the lock of
     /// `Core::state` must take this one first.
     stage: Mutex<Option<Stage>>,
-    /// The number of versions that were read from footers, because the saved key index did not have them.
+    /// The number of versions that were missing from the saved key index (the file `INDEX`), and had to be read from
+    /// the segments' footers.
     unsaved: AtomicU64,
 }
 
@@ -52,8 +53,8 @@ pub(crate) struct Backfill {
 enum Stage {
     /// Reads the saved key index, the file `INDEX`, into a temporary index.
     Importing(Box<IndexReader>, VecDeque<Unread>),
-    /// Adds the segments that the saved key index (the file `INDEX`) does not cover to the temporary index. It reads
-    /// only their footers, which list their records.
+    /// Completes the temporary index from the segments that the file `INDEX` does not cover. Reads only each segment's
+    /// footer, which lists its records.
     Walking(Box<Walking>),
     /// Moves the older versions of the keys from the temporary index into the store's own key index.
     Moving(OlderVersions),
@@ -80,9 +81,12 @@ struct Walking {
 }
 
 impl Backfill {
-    /// Creates a backfill that loads the older versions from the segments in `covered`. At startup, the store loaded
-    /// only each key's newest version from these segments. `floor` is the newest revision in them. `saved` reads the
-    /// saved key index with all versions (the file `INDEX`), and is `None` if that file is missing or invalid.
+    /// Creates a backfill for a store that has loaded only the newest version of each key.
+    ///
+    /// - `covered` lists the segments whose older versions must still be loaded.
+    /// - `floor` is the newest revision in those segments.
+    /// - `saved` reads the file `INDEX`, a saved key index with all versions. It is `None` if that file is missing or
+    ///   invalid.
     pub(crate) fn new(
         floor: i64,
         covered: impl Iterator<Item = (Arc<Segment>, SegmentRef)>,
@@ -106,7 +110,7 @@ impl Backfill {
         revision < self.floor.load(Acquire)
     }
 
-    /// Returns how many loaded versions the saved key index (the file `INDEX`) lacked, and resets that number.
+    /// Returns how many versions were missing from the saved key index (the file `INDEX`), and resets that number to 0.
     pub(crate) fn take_unsaved(&self) -> u64 {
         self.unsaved.swap(0, Relaxed)
     }
@@ -139,9 +143,9 @@ impl Core {
 
     /// Runs one step of the backfill as background work. Returns whether the store may have more background work to do.
     ///
-    /// A damaged file is not an error here, because the store can still serve its current keys. The damage is recorded
-    /// like that of any read, and the backfill pauses. The code that examines the damage then tries to load the history
-    /// again.
+    /// If a file is damaged, this method marks the store as corrupt and pauses the backfill. It returns no error,
+    /// because the store can still serve its current keys. The record repair (`store/record_repair.rs`) later tries to
+    /// finish the backfill.
     pub(crate) fn advance_backfill(&self, bytes_max: usize) -> Result<bool, DiskError> {
         if self.corrupt.load(Acquire) {
             return Ok(false);
@@ -199,9 +203,10 @@ impl Core {
 }
 
 impl Walking {
-    /// Prepares to read the footers of the segments that the saved key index (the file `INDEX`) does not cover.
-    /// `reader` must have read that file to its end. If `reader` is `None` or the file is damaged, the footers of all
-    /// segments in `unread` will be read.
+    /// Prepares to read the footers of the segments in `unread`. Skips the segments that the saved key index (the file
+    /// `INDEX`) covers, and takes their versions from `reader`, which must have read that file to its end.
+    ///
+    /// If `reader` is `None` or the file is damaged, no segment is skipped.
     fn after(reader: Option<IndexReader>, mut unread: VecDeque<Unread>) -> Self {
         let imported = reader.and_then(|reader| {
             let (covered, main) = (reader.description.fingerprints().len(), reader.description.last_main());
@@ -209,8 +214,8 @@ impl Walking {
         });
         let (index, covered, main) = imported.unwrap_or_default();
 
-        // Skip the segments that the saved index `INDEX` covers. `covered` can exceed the length of `unread`, because
-        // `unread` lists only the segments of the file `KEYS`, and `INDEX` may have been saved later than `KEYS`.
+        // Skip the segments that the file `INDEX` covers. It may cover more segments than `unread` lists: `unread`
+        // comes from the file `KEYS`, which may be older than `INDEX`.
         unread.drain(..covered.min(unread.len()));
         Self { index, last: Revision { main, sub: 0 }, current: None, unread }
     }
@@ -226,8 +231,10 @@ impl Walking {
         Ok(())
     }
 
-    /// Adds up to `entries_max` entries of the open footer to the index. Returns false if no footer is open, and `None`
-    /// if the entries are not in revision order or do not fit their segment.
+    /// Adds up to `entries_max` entries of the open segment footer to the index. Returns:
+    /// - `Some(true)` if a footer was open, so the caller must step again.
+    /// - `Some(false)` if no footer is open.
+    /// - `None` if the entries are not in revision order, or do not fit their segment.
     fn step(&mut self, entries_max: usize) -> Option<bool> {
         let Self { index, last, current, .. } = self;
         let Some(walk) = current else { return Some(false) };

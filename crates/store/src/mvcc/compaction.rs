@@ -1,8 +1,9 @@
 //! The background work of compaction, done in bounded steps.
 //!
-//! Applying a compaction command only makes the store refuse reads below its revision. The rest happens here, for one
-//! command at a time: hash the versions up to that revision, prune the unreachable versions from the index and mark
-//! their records dead. When no compaction command is waiting, segments are rewritten to free the space.
+//! Applying a compaction command only makes the store refuse reads below its revision. This module does the rest:
+//! 1. It hashes the history up to that revision, for HashKV.
+//! 2. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
+//! 3. When all waiting commands have passed these two stages, it rewrites segments to free the space of dead records.
 //!
 //! Pruning never runs during a rewrite, so a record is never pruned while it moves from one segment to another.
 
@@ -18,13 +19,13 @@ use std::collections::VecDeque;
 use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-/// Bytes that a compaction step charges against its `bytes_max` for pruning one key.
+/// Pruning one key uses this many bytes of a compaction step's work budget (`bytes_max`).
 const KEY_COST_BYTES: usize = 256;
-/// Bytes that a step charges against its `bytes_max` for marking one record as dead (no longer needed on disk).
-/// Counting only keys would not bound a step's work, because one key may have millions of records.
+/// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
+/// keys would not bound a step's work, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
-/// Maximum number of queued compactions that compute a hash for HashKV before they prune old versions. If the queue is
-/// longer, its oldest compactions skip the hash.
+/// Limits the hashing when compactions pile up. A compaction normally computes a hash for HashKV before it removes old
+/// versions. Only this many of the newest queued compactions do so, and older ones skip the hash.
 const HASHES_MAX: usize = 16;
 
 /// The pending work of one compaction command.
@@ -49,9 +50,9 @@ struct Pruning {
     is_at_end: bool,
     /// Records that were pruned from the index but are not yet marked dead (no longer needed on disk).
     ///
-    /// The records of each key must be marked oldest first, so that a deleted key cannot come back. A checkpoint may
-    /// save the marks at any point, and a restart skips the marked records. If only a key's deletion were marked, the
-    /// restart would still load the key's older put.
+    /// The records of each key must be marked oldest first. A checkpoint may save the marks at any point, and a restart
+    /// skips the marked records. Suppose that a key's deletion is marked, but its older put is not. A restart would
+    /// then load only the put, and the deleted key would come back.
     ///
     /// A crash may lose this queue. The records are then pruned again after the restart.
     dead: VecDeque<Location>,
@@ -64,8 +65,8 @@ pub(crate) struct Compaction {
     stage: Option<Stage>,
     /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
     rewrite: bool,
-    /// Whether a defragmentation waits to start. A defragmentation is a thorough rewrite: it also covers segments that
-    /// are mostly live. It waits until `jobs` is empty, so that it frees the records that those jobs mark dead.
+    /// Whether a defragmentation waits to start. A defragmentation is a thorough rewrite, which also covers segments
+    /// that are mostly live. It starts after all queued compactions (`jobs`), so that it frees their dead records, too.
     is_thorough: bool,
     /// Set if the latest step could not begin a rewrite because the disk was too full. The value says whether the
     /// shortage of space is temporary.
@@ -114,8 +115,10 @@ impl Compaction {
         !has_unmarked && !log.is_rewriting()
     }
 
-    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do. `compresses` says whether
-    /// the store compresses its segments. If so, a rewrite that lacks disk space can wait for compression to free some.
+    /// Does one step of about `bytes_max` bytes of work. Returns whether there is more to do.
+    ///
+    /// `compresses` says whether segment compression is on. This matters when the disk is too full to rewrite a
+    /// segment: compression may soon free some space, so the rewrite can wait for it.
     pub(crate) fn step(
         &mut self,
         core: &Core,

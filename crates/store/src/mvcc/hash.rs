@@ -3,12 +3,14 @@
 //! The hash is a CRC-32C over the literal string "key", followed by each record in revision order: its revision in
 //! etcd's 17- or 18-byte form, and its encoded key-value. Records above the requested revision are left out.
 //!
-//! Records at or below the compact revision are filtered as in etcd. A deletion is not hashed. A put is hashed only if
-//! it is still its key's current version at the requested revision. There is one exception: if a compaction at the
-//! requested revision would keep no record at all, every put that survived the last compaction is hashed.
+//! Records at or below the compact revision are filtered as in etcd:
+//! - A deletion is not hashed.
+//! - A put is normally hashed only if it is still its key's current version at the requested revision.
+//! - If a compaction at the requested revision would leave the store without any record, a different rule applies: a
+//!   put is hashed if it survived the last compaction.
 //!
-//! A restore with `--bump-revision` writes an empty record to raise the revision. That record is treated like an
-//! existing key.
+//! A restore with `--bump-revision` writes an empty record to raise the revision. The hash treats that record like a
+//! key that exists.
 //!
 //! As in etcd, a compaction hashes the history up to its revision before it removes anything. The newest ten of
 //! these hashes are kept, and HashKV returns one if it is asked for that revision. So members can be compared at that
@@ -28,9 +30,9 @@ use std::ops::ControlFlow;
 /// Maximum number of records that are looked up in the key index before the state's lock is released. Only records at
 /// or below the compact revision need a lookup, which decides whether they are hashed.
 const RECORDS_PER_TURN: usize = 1_024;
-/// Bytes that `HashRun::step` charges against its `bytes_max` for visiting one key in the index.
+/// Visiting one key in the index uses this many bytes of a step's work budget (`bytes_max` in `HashRun::step`).
 const KEY_COST_BYTES: usize = 64;
-/// Bytes that `HashRun::step` charges against its `bytes_max` for each record, on top of the bytes read from disk.
+/// Each record uses this many bytes of a step's work budget, in addition to the bytes that are read from disk.
 const RECORD_COST_BYTES: usize = 256;
 /// Number of bytes hashed between two checks for a concurrent compaction.
 const BYTES_PER_TURN: usize = 1 << 20;
@@ -45,14 +47,14 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// The revision that decides which old records are hashed. A record at or below `compact_revision` is hashed only
-    /// if it is its key's current version at `reference`.
+    /// Decides which old records are hashed. A record at or below `compact_revision` is hashed only if it is its key's
+    /// current version at this revision.
     ///
-    /// `reference` normally equals `revision`. To match etcd, it equals `compact_revision` instead if a compaction at
-    /// `revision` would keep no record. That can happen only if no key exists at `revision`.
+    /// The value is normally `revision`. But suppose that no key exists at `revision`, and a compaction there would
+    /// remove every record. In that special case etcd uses `compact_revision`, and so do we.
     reference: i64,
-    /// The search that chooses the value of `reference`, by checking whether a compaction at `revision` would keep any
-    /// record. It is `None` if no search is needed, or once the search has finished.
+    /// Checks for etcd's special case (see `reference`) before the hashing begins. It is `None` if the check is not
+    /// needed or has finished.
     search: Option<Search>,
     old: Vec<Payload>,
     /// The revision of the empty record that a restore with `--bump-revision` wrote to raise the revision. It is `None`
@@ -60,11 +62,11 @@ pub(crate) struct HashRun {
     bump_marker: Option<i64>,
 }
 
-/// Finds out whether a compaction at the hashed revision would keep at least one record. etcd's hash depends on the
-/// answer; see `HashRun::reference`.
+/// A search of the key index for any key that exists at the revision being hashed. etcd computes its hash differently
+/// if there is none; see `HashRun::reference`.
 ///
-/// The answer is yes if any key exists at that revision. If `deletions` is set, a key that was deleted at exactly that
-/// revision also counts. The search runs in steps, because it may have to skip many deleted keys.
+/// If `deletions` is true, the search also accepts a key that was deleted at exactly that revision. The search runs in
+/// steps, because it may have to skip many deleted keys.
 struct Search {
     deletions: bool,
     /// The key at which the next step starts.
@@ -95,8 +97,8 @@ impl Search {
 impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
     ///
-    /// As in etcd, the hash depends on whether a compaction at `revision` would keep any record (see `Search`). If
-    /// `deletions` is true, a deletion at exactly `revision` counts as such a kept record.
+    /// etcd computes its hash differently if no key exists at `revision` (see `HashRun::reference`). If `deletions` is
+    /// true, a key that was deleted at exactly `revision` still counts as existing for that purpose.
     pub(crate) fn new(
         state: &State,
         revision: i64,
@@ -104,8 +106,8 @@ impl HashRun {
         deletions: bool,
         checksums: Checksums,
     ) -> Self {
-        // A `Search` finds out whether a compaction at `revision` would keep no record. etcd's hash treats that as a
-        // special case (see the field `reference`). No search is needed in any of these cases:
+        // etcd computes its hash differently if no key exists at `revision` (see the field `reference`). A `Search`
+        // checks for that special case. It is not needed if any of the following is true:
         // - The store was never compacted. The special case only affects records up to the compact revision.
         // - A key is known to exist at `revision`.
         // - A restore with `--bump-revision` wrote an empty marker record, which counts as an existing key.
@@ -186,8 +188,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // Skip deletions, because etcd hashes no deletion at or below the compact revision. etcd's compaction has
-            // removed the deletions below that revision, and etcd's hash skips the deletions at exactly that revision.
+            // These records are at or below the compact revision, where etcd hashes no deletions. Its compaction
+            // removes the deletions below that revision, and its hash skips those at exactly that revision.
             let kept = !record.deletion
                 && visible(state.index.get(&record.key), self.reference)
                     .is_some_and(|version| version.revision() == record.revision);

@@ -23,16 +23,16 @@ use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Maximum number of attempts for a read of the newest revision. Such a read starts again if writes and a compaction
-/// make its revision unreadable while it runs.
+/// Maximum number of attempts for a read of the newest revision. While a long read runs, the store may move on and
+/// compact the revision that is being read. The read then starts again at the newest revision.
 pub(crate) const RESTARTS_MAX: usize = 8;
 
 /// Maximum memory in bytes that one read may hold for record locations and for the keys of a keys-only reply.
 pub const HELD_BYTES_MAX: usize = 384 << 20;
 /// Maximum memory in bytes that one read may use to sort by value.
 const SORTED_BYTES_MAX: u64 = 256 << 20;
-/// Estimated bytes of memory that a sort by value needs for each key, in addition to the key's record. The estimate of
-/// such a sort's CPU time also grows with this number.
+/// Estimated memory overhead in bytes for each key in a sort by value, not counting the key's record. The number is
+/// also used to estimate the sort's CPU time.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
@@ -80,8 +80,10 @@ impl LongRange {
         self.request.keys_only || Plan::new(&self.request).sorts_values()
     }
 
-    /// Runs the range to its end. Returns `None` if the range is part of a transaction, and the revision at which that
-    /// transaction reads was compacted in the meantime. The caller must then restart the transaction.
+    /// Runs the range request to its end.
+    ///
+    /// If the request is part of a transaction, a compaction may remove the revision that the transaction reads. This
+    /// method then returns `None`, and the caller must restart the transaction.
     pub fn run(self) -> Result<Option<RangeReply>, Error> {
         for _ in 0..RESTARTS_MAX {
             match in_turns(&self.core, &self.request, self.current, u64::MAX) {
@@ -117,8 +119,9 @@ pub(crate) struct Plan<'a> {
     pub(crate) keys: KeyRange,
     /// Maximum number of keys to collect from the index; 0 means no limit.
     pub(crate) gather_max: usize,
-    /// Whether the gathered keys must pass through `Plan::sort`. That is true for any order other than ascending by
-    /// key. It is also true for a request with revision filters, because `sort` applies the limit to the filtered keys.
+    /// Whether the collected keys must pass through `Plan::sort`. There are two cases:
+    /// - The request asks for an order other than ascending by key.
+    /// - The request filters by revision. Its `limit` must then be applied after the filters, and `sort` does that.
     pub(crate) is_sorted: bool,
 }
 
@@ -347,9 +350,9 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
     if request.revision > 0 && core.lacks_history(request.revision) {
-        // The read needs older versions that are still being loaded after startup. Loading them can take long, so a
-        // thread that also serves other requests must not do it. The caller then runs the request as a `LongRange` on
-        // another thread.
+        // The read needs older versions that are not loaded yet after startup, and loading them can take long. A small
+        // `work_max` means that this thread also serves other requests. In that case give up, so that the caller runs
+        // the request on another thread.
         if work_max <= SHORT_WORK_MAX {
             return Err(Stop::Long);
         }

@@ -40,9 +40,10 @@ impl Scrub {
         Self { core, current: None, unread: unchecked.clone().into(), installs, unchecked }
     }
 
-    /// Checks the metadata of up to `count` more segment files. It verifies that each file still exists under its name,
-    /// and repairs a damaged header or footer. In a compressed file, it also repairs the two copies of the table that
-    /// locates the records.
+    /// Checks the metadata of up to `count` more segment files:
+    /// - Verifies that each file still exists under its name.
+    /// - Repairs a damaged header or footer.
+    /// - In a compressed file, repairs a damaged copy of the table that locates the records.
     ///
     /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
     /// saved key index reads no footers.

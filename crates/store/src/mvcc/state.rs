@@ -1,7 +1,8 @@
 //! The replicated state in memory, shared by one writer and many readers.
 //!
-//! The key index holds only the locations of records, and `State::view` holds the segments that contain them. Both
-//! change under the same lock, so a thread that holds the lock can read every location in the index from the view.
+//! The key index holds only the locations of records. The records themselves are in the segment files that
+//! `State::view` lists. One lock protects both the index and that list, so a thread that holds the lock can read every
+//! record to which the index points.
 
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
@@ -33,9 +34,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
-/// Maximum work that a reader does before it releases the state's lock to let the writer in: about 0.25 ms of CPU time.
-/// One unit of work is the time to process one byte (see [`crate::apply::cost`]). The period for which a reader holds
-/// the lock is called a *turn*.
+/// Maximum work that a reader does in one *turn*, that is, while it holds the state's lock without a break. The reader
+/// then releases the lock to let the writer in. This much work takes about 0.25 ms of CPU time. One unit of work is the
+/// time to process one byte (see [`crate::apply::cost`]).
 pub(crate) const TURN_WORK: u64 = 1 << 20;
 
 /// The estimated cost of reading a record, apart from the cost of its bytes. The unit is that of [`TURN_WORK`].
@@ -128,8 +129,9 @@ pub(crate) struct Core {
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
-    /// Whether a record could not be read (for example because of a wrong checksum), or the whole store is untrusted
-    /// (`quarantined`). The member must then repair the record, replace its store with another member's, or stop.
+    /// Whether damage was found in the store. Either a record could not be read (for example, its checksum is wrong),
+    /// or the whole store is `quarantined`. The member must then repair the record, replace its store with another
+    /// member's, or stop.
     pub(crate) corrupt: AtomicBool,
     /// The error text of the first failure that set `corrupt`.
     pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
@@ -143,8 +145,8 @@ pub(crate) struct Core {
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
     /// The revision up to which compaction has removed old versions from the key index.
     ///
-    /// There is one exception. Opening the store or installing a snapshot sets this to the compact revision at once,
-    /// although the index may still hold older versions.
+    /// The value can be too high after the store is opened or a snapshot is installed. It then starts at the compact
+    /// revision, although the index may still hold some versions that compaction must remove.
     pub(crate) pruned_revision: AtomicI64,
     /// The same users and roles as in `state`, for readers that do not need the state's lock.
     pub(crate) auth: RwLock<Arc<AuthView>>,
@@ -321,8 +323,8 @@ impl State {
         resume
     }
 
-    /// Counts the keys or bytes that are stored under the prefix of each storage limit, and adds the result to the
-    /// limit's `used` field. That field must be 0 before the call. Limits before index `first` are skipped.
+    /// Computes the current usage (`used`) of each limit on the keys or bytes under a prefix. Handles only the limits
+    /// from index `first` on. Their `used` fields must be 0 before the call.
     pub(crate) fn count_limited(&mut self, first: usize) {
         for tracked in self.limits.0[first..].iter_mut().filter(|tracked| tracked.bounds_storage()) {
             self.index.walk_live(&KeyRange::of_prefix(&tracked.limit.name), &mut |key, versions| {
@@ -339,9 +341,10 @@ impl State {
 
     /// Returns whether a CORRUPT alarm blocks changes to the data. As in etcd, reads are still served.
     ///
-    /// An alarm that a client raised always blocks changes. An alarm that the cluster raised itself blocks changes only
-    /// if its member id is 0, which means that no majority of members agrees on the digest. So a single damaged member
-    /// does not stop the cluster's writes.
+    /// - An alarm that a client raised always blocks changes.
+    /// - An automatic alarm for a single member does not, so that one damaged member cannot stop all writes.
+    /// - An automatic alarm for the whole cluster (member id 0) blocks changes. It means that no majority of the
+    ///   members reported the same digest (hash of the state).
     pub(crate) fn is_alarmed_corrupt(&self) -> bool {
         let corrupt = AlarmType::Corrupt as i32;
         let blocks_all = |alarm: &Alarm| alarm.member_id == 0 || !self.own_alarms.contains(alarm);

@@ -57,9 +57,10 @@ const COMMANDS_PER_TURN: usize = 64;
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
 
-/// The seed of a cluster that starts without data. A *seed* identifies a cluster's initial data. After a restore or an
-/// import, the seed is a fingerprint of that data, and never equals `EMPTY_SEED`. A store that starts without data
-/// takes this value when it applies the first log entry.
+/// The seed of a cluster that starts without data. A store takes this value when it applies the first log entry.
+///
+/// A *seed* identifies a cluster's initial data. The seed of a restored or imported cluster is a fingerprint of that
+/// data, and never equals this value.
 pub const EMPTY_SEED: u64 = 1;
 
 /// Settings that may differ between members.
@@ -92,8 +93,8 @@ pub struct Position {
     pub leases: Vec<LeaseRecord>,
     /// The table of members.
     pub members: Membership,
-    /// Equals `applied_index` if the store has installed another member's snapshot and has applied no entry since;
-    /// otherwise 0. In the first case, this member's Raft log may lack the last applied entry.
+    /// Tells whether the last applied entry reached the store only through another member's snapshot. If so, this field
+    /// equals `applied_index`, and this member's Raft log may lack that entry. Otherwise the field is 0.
     pub received_index: u64,
     /// The cluster's feature level, which every member supports.
     pub feature_level: FeatureLevel,
@@ -251,8 +252,9 @@ impl Store {
         Ok(store)
     }
 
-    /// Repairs the files that were damaged or missing when the store was opened. The store read their contents from a
-    /// redundant copy at that time, and now writes the files again. Returns the errors that were found in those files.
+    /// Rewrites the checkpoint file and the file `CURRENT` if either was damaged or missing when the store was opened.
+    /// The store can open despite such damage, for example by reading the checkpoint's second copy. A quarantined store
+    /// writes nothing. Returns the errors that were found in those files.
     pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
         let damaged = self.home.take_damaged();
         if !damaged.is_empty() && !self.reader().is_quarantined() {
@@ -290,9 +292,9 @@ impl Store {
     /// Applies a log entry that holds a batch of commands. Given a command's id, `wanted` returns whether a caller
     /// waits for that command's reply at this member.
     ///
-    /// If this method fails with [`DiskError::Corrupt`], check [`Self::is_unfinished`]. If that returns true, the
-    /// failed command has changed nothing. Call this method again once the damaged record is repaired. It then resumes
-    /// at the failed command.
+    /// After a [`DiskError::Corrupt`], the entry can be resumed if [`Self::is_unfinished`] returns true. The failed
+    /// command has then changed nothing. Once the damaged record is repaired, call this method again with the same
+    /// entry, and it continues at that command.
     pub fn apply_commands(
         &mut self,
         index: u64,
@@ -307,9 +309,8 @@ impl Store {
         self.load_history_for(&batch)?;
 
         let resumed = self.unfinished.take();
-        // `resumed` is set if an earlier call failed partway through this entry. The watch events that the earlier call
-        // collected are lost. So collect no events now, which makes the watchers read all of the entry's changes from
-        // the store's history.
+        // `resumed` is set if an earlier call failed partway through this entry. That call's watch events are lost, so
+        // collect none in this call either. The watchers then read all of the entry's changes from the revision log.
         let watched = resumed.is_none() && self.hub.is_watched();
         let begun = Unfinished { index, done: 0, outcome: Outcome::default(), compacted: Vec::new() };
         let Unfinished { index: begun_index, mut done, mut outcome, mut compacted } = resumed.unwrap_or(begun);
@@ -361,9 +362,11 @@ impl Store {
         Ok(outcome)
     }
 
-    /// Loads the older versions of the keys now, if they are still missing after a start and a transaction in the batch
-    /// reads at a specific revision. Even a recent revision needs them, because the cost of such a read includes the
-    /// deleted keys, and every member must compute the same cost.
+    /// Finishes loading the older versions of the keys after startup, if a transaction in the batch reads at a specific
+    /// revision.
+    ///
+    /// Even a read at a recent revision needs those versions. Its cost includes visiting deleted keys, which are loaded
+    /// with the older versions, and every member must compute the same cost.
     fn load_history_for(&self, batch: &CommandBatch) -> Result<(), DiskError> {
         if !self.core.backfill.lacks(WHOLE_HISTORY) {
             return Ok(());
@@ -390,9 +393,9 @@ impl Store {
 
     /// Applies a membership change.
     ///
-    /// `verdict` is the Raft configuration after the change, or the reason why the change was refused. `change` is the
-    /// encoded `Command` that requested it, and is empty if Raft made the change by itself. Given a command's id,
-    /// `is_local` returns whether a caller waits for that command's reply at this member.
+    /// - `verdict` is the Raft configuration after the change, or the reason why the change was refused.
+    /// - `change` is the encoded `Command` that requested the change. It is empty if Raft made the change by itself.
+    /// - `is_local` takes a command's id, and returns whether a caller waits for its reply at this member.
     pub fn apply_members(
         &mut self,
         index: u64,
@@ -460,8 +463,8 @@ impl Store {
         let revision = {
             let mut state = self.core.state.write();
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
-            // If this store applies entry 1, the cluster started without data, because the log of a restored or
-            // imported cluster begins at a later index. Record that in `seed`, which identifies the initial data.
+            // Only a cluster that started without data has an entry 1. The log of a restored or imported cluster begins
+            // at a later index. So set `seed`, the fingerprint of the cluster's initial data, to "empty".
             if index == 1 && state.seed == 0 {
                 state.seed = EMPTY_SEED;
             }
@@ -646,8 +649,8 @@ impl Store {
     /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
     /// once the damaged records are repaired, or have turned out to be no longer needed.
     ///
-    /// The old files are deleted after the next checkpoint. After a crash before that checkpoint, the store opens with
-    /// the old, damaged files.
+    /// The old files are deleted after the next checkpoint. If the member crashes before that checkpoint, it restarts
+    /// with the old, damaged files.
     pub fn renew(&mut self) {
         self.compaction.look_for_files();
     }

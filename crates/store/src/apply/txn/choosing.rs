@@ -18,9 +18,8 @@ use std::slice;
 /// One operation of a chosen branch.
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
-    /// The start of a transaction. In the flat list of steps, it is followed by the operations of its chosen branch,
-    /// and `operations` is their number. A nested transaction counts as one operation, although it may take several
-    /// steps in the list.
+    /// The start of a transaction. The next steps in the list belong to its chosen branch. `operations` is the number
+    /// of operations in that branch, where a nested transaction counts as one, however many steps it has.
     Txn {
         /// Whether all comparisons of the transaction held.
         succeeded: bool,
