@@ -1,13 +1,15 @@
-//! Two limits that all watch streams share: the number of events that the hub offers to watchers each time it holds its
-//! lock, and the memory of all queues together.
+//! Two limits that all watch streams share:
 //!
-//! Neither limit loses an event. A watcher that is refused an event, or whose queue is dropped, reads from history
-//! later.
+//! - the number of events that the hub offers to watchers before it releases its lock;
+//! - the memory of all queues together.
+//!
+//! No event is lost because of these limits. If the hub does not queue an event for a watcher, or drops the queue, the
+//! watcher gets the event from history later.
 
 /// Limit on the events that the hub offers to watchers before it releases its lock. An event that is offered to ten
-/// watchers counts ten times. Once the limit is reached, each watcher gets only the rest of its current revision, and
-/// reads further revisions from history later. This bounds how long the lock is held: queueing this many events takes
-/// about 0.1 s.
+/// watchers counts ten times. Queueing this many events holds the lock for about 0.1 s.
+///
+/// At the limit, a watcher still gets the rest of a revision that it has begun. It gets later revisions from history.
 const PROMISED_MAX: usize = 2 << 20;
 /// Bounds the memory held for clients that have stopped reading. The hub drops a stream's queue if the client reads
 /// nothing while more than this many bytes are added to the queues of all streams together.
@@ -26,8 +28,8 @@ pub(super) struct RevisionSize {
 /// `QUEUED_BYTES_MAX` bounds the memory of queued events.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    /// Number of events that the hub has offered to watchers since it took its lock. [`Self::promise`] counts them in
-    /// advance, one revision at a time, so the number may be too high.
+    /// Estimated number of events that the hub has offered to watchers since it took its lock. It may be too high,
+    /// because [`Self::promise`] counts a revision's events in advance, including those that a watcher will not match.
     promised: usize,
     /// Total bytes ever added to the queues of all streams. It does not decrease when streams take events.
     queued_bytes: u64,
@@ -41,11 +43,11 @@ impl Budget {
         self.promised = 0;
     }
 
-    /// Counts `events` more events against the limit on work under the hub's lock (`PROMISED_MAX`). Returns whether the
-    /// caller may process them.
+    /// Returns whether the hub may offer `events` more events to watchers before it releases its lock. Also adds
+    /// `events` to `promised`.
     ///
-    /// The call succeeds if the limit was not yet reached, however large `events` is. So even a revision with more
-    /// events than the limit can be delivered.
+    /// The result is true if `promised` was below `PROMISED_MAX` before the call, however large `events` is. So even a
+    /// revision with more events than the limit can be delivered.
     pub(super) fn promise(&mut self, events: usize) -> bool {
         let has_room = self.promised < PROMISED_MAX;
         self.promised += events;

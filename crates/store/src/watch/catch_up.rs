@@ -36,13 +36,14 @@ const KEYS_BYTES: usize = 1 << 20;
 /// Limit on the events from history that the hub delivers to range watchers before it releases its lock. The hub
 /// exceeds the limit only to complete a revision.
 const EVENTS_PER_HOLD: usize = 256;
-/// A watcher is *dense* if it matched at least 1 in `DENSE_RATIO` of the records last read for it. Watchers that are
-/// far behind usually wait for one common scan of the log (`SharedScan`). A dense watcher gets its own reads instead.
-/// They waste little, because the watcher needs many of the records.
+/// The threshold for a *dense* watcher: one that matched at least 1 in this many records in its last read of history.
+///
+/// A watcher that is far behind usually waits for a shared scan of the log (`SharedScan`). A dense watcher gets its own
+/// reads instead. That wastes little work, because the watcher needs many of the records.
 const DENSE_RATIO: usize = 16;
 
-/// A copy of the state of a watcher that is queued for its next read of history (`Stage::Near`). The copy is used while
-/// the history is read, when the registry's lock is not held.
+/// A copy of the state of a watcher at `Stage::Near`. The hub uses the copy while it reads the watcher's history,
+/// because it does not hold the registry's lock during the read.
 struct Near {
     address: Address,
     turn: u64,
@@ -205,9 +206,9 @@ impl WatchHub {
             }
         };
 
-        // Each watcher needs events only from its own revision on (`near.from`). It waits in `to_begin` until the loop
-        // reaches that revision. Then it moves to `ranges`, the index in which the loop looks up each event's key.
-        // `to_begin` is sorted in descending order, so that the next watcher can be popped from its end.
+        // `ranges` finds the watchers of each event's key. A watcher is added to it only when the loop reaches the
+        // first revision that the watcher needs (`near.from`). Until then the watcher is in `to_begin`, which is sorted
+        // so that the next watcher to add comes last.
         let mut to_begin: Vec<&Near> = together.values().map(|sharer| sharer.near).collect();
         to_begin.sort_by_key(|near| std::cmp::Reverse(near.from));
         let mut ranges = RangeTree::default();
@@ -239,14 +240,13 @@ impl WatchHub {
             }
         }
 
-        // Each watcher that is still in `together` becomes synced, or waits for its next read. The loop above has
-        // removed each watcher for which an event could not be queued. Such a watcher is already at another stage, or
-        // was cancelled.
+        // The watchers that remain in `together` have all their events from this read. Each of them becomes synced, or
+        // waits for its next read. The watchers that the loop removed need nothing here: they are already at another
+        // stage, or were cancelled.
         self.with_quietly(woken, |registry| {
-            // The read may have stopped before the first revision that a watcher needs (`near.from`). Leave such a
-            // watcher unchanged, so that it keeps its place among the watchers that wait for a read. The exception is a
-            // read that reached the newest revision (`is_end`): then no history is left, and every watcher becomes
-            // synced.
+            // Skip a watcher if the read stopped before the first revision that it needs (`near.from`). The watcher
+            // then keeps its place in line for the next read. But if the read reached the newest revision (`is_end`),
+            // skip none, because all watchers have caught up.
             let is_end = part.next > registry.published;
             for Sharer { near, given } in together.values().filter(|sharer| is_end || sharer.near.from < part.next) {
                 registry.leave_near(near, part.next, given * DENSE_RATIO >= part.events().len());
@@ -331,9 +331,8 @@ impl Registry {
         self.stage_of(near.address) == Some(near.stage())
     }
 
-    /// Queues an event for a watcher, provided that the watcher is at `stage`. If the stream's queue is full, or the
-    /// hub has reached its limit on work under the lock (`Budget::promise`), the event is not queued. The watcher is
-    /// then suspended (`park`) until its stream takes items from the queue.
+    /// Queues an event for a watcher, provided that the watcher is at `stage`. If a limit keeps the event out of the
+    /// queue (`Given::Full`), suspends the watcher with `park`.
     fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
@@ -348,9 +347,11 @@ impl Registry {
         given
     }
 
-    /// Sets the next stage of a watcher whose events below revision `next` are all queued or sent. A watcher that has
-    /// caught up becomes synced. Any other watcher waits for another read, from `next` on. Does nothing if the
-    /// watcher's stage changed during the read.
+    /// Sets a watcher's next stage after a read of history that gave it all its events below revision `next`.
+    ///
+    /// - If the watcher's stage changed during the read, nothing happens.
+    /// - If the watcher has caught up, it becomes synced.
+    /// - Otherwise it waits for another read, which starts at `next`.
     fn leave_near(&mut self, near: &Near, next: i64, is_dense: bool) {
         if !self.is_unchanged(near) {
             return;
@@ -412,9 +413,9 @@ impl Registry {
             return Step::Wait;
         }
 
-        // At most `BATCH` watchers join the scan per call. A watcher can join only if the scan has not yet passed the
-        // revision that it needs. So if more than `BATCH` watchers could join, end this read just before the revision
-        // that the first remaining watcher needs. That watcher then joins in a later call.
+        // At most `BATCH` watchers join the scan per call. If more are ready, the rest must join in a later call. A
+        // watcher cannot join once the scan has passed the revision that it needs. So end this read just before the
+        // lowest revision that the rest need.
         let mut to = self.published.min(at + history::RECORDS_MAX as i64 - 1);
         let reached = (at, Address::MIN)..=(to, Address::MAX);
         let boarding: Vec<(i64, Address)> = self.lists.far.range(reached).take(BATCH + 1).copied().collect();

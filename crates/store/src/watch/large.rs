@@ -1,5 +1,5 @@
-//! Incremental encoding for revisions that are too large to encode in memory at once, such as a deletion of many large
-//! values for a watcher that asked for previous values.
+//! Incremental encoding for revisions that are too large to encode in memory at once. For example, one revision may
+//! delete many large values. A watcher that asked for previous values (`prev_kv`) must get all of those values.
 
 use super::event::EventRecord;
 use crate::error::Error;
@@ -8,8 +8,8 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// If a batch of events for one watcher has at least this many bytes, it may be sent as `LargeEvents`, which encodes
-/// one event at a time. Previous values count towards the size if the watcher asked for them.
+/// Minimum size of a batch of events that may be sent as `LargeEvents`, one event at a time. The size includes previous
+/// values if the watcher asked for them.
 const LARGE_BYTES: usize = 8 << 20;
 
 /// A large batch of events for one watcher, which are encoded one at a time as they are sent. The encoded bytes are not

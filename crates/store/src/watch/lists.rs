@@ -14,13 +14,16 @@ use std::collections::BTreeSet;
 pub(super) enum Stage {
     /// The watcher gets events as they are published.
     Synced,
-    /// The watcher has just fallen behind: a new event could not be queued for it. Either its stream's queue was full,
-    /// or the hub had reached its limit on work under the lock (`Budget::promise`). The watcher is still listed in
-    /// `Lists::synced`, until `Registry::sweep` schedules a read of the history that it missed.
+    /// The watcher has just fallen behind, because a limit kept a new event out of its stream's queue (`Given::Full`).
+    /// The watcher stays in `Lists::synced` until `Registry::sweep` schedules a read of the history that it missed.
     Fallen(i64),
-    /// The watcher waits in a FIFO queue (`Lists::near`) for its history to be read. A watcher waits here, and not at
-    /// `Far`, if it watches a single key, is only slightly behind, matched many of the records last read for it, or has
-    /// just left `Parked`.
+    /// The watcher waits in a FIFO queue (`Lists::near`) for its history to be read. A watcher gets this stage instead
+    /// of `Far` in any of these cases:
+    ///
+    /// - It is only slightly behind.
+    /// - It watches a single key.
+    /// - It matched many of the records in its last read.
+    /// - It has just left `Parked`.
     Near { from: i64, turn: u64 },
     /// The watcher is far behind. Such watchers share one scan of the log. This watcher waits for a scan to start, or
     /// for the running scan to reach the revision that it needs.

@@ -62,9 +62,9 @@ struct Shared {
 /// The limits of one watch stream.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamLimits {
-    /// Limit on the bytes of newly published events that are queued for a slow client. Beyond it, the stream's watchers
-    /// fall behind and read from history when the client is ready again. A revision is never split, so its remaining
-    /// events are still queued after the limit is reached.
+    /// Limit on the bytes of newly published events in the stream's queue. At the limit, the stream's watchers fall
+    /// behind. They get the missed events from history when the client reads again. The queue may exceed the limit to
+    /// complete a revision.
     pub queue_bytes_max: usize,
     /// Maximum number of watchers on the stream.
     pub watchers_max: usize,

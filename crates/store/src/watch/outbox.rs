@@ -63,11 +63,12 @@ pub(super) enum Given {
     Taken,
     /// The watcher filters the event out, or starts at a later revision.
     Unwanted,
-    /// The watcher is gone, or is not at the `Stage` that the caller expected. For example, a watcher that has fallen
-    /// behind refuses a live event, and reads it from history later.
+    /// The watcher no longer exists, or is not at the `Stage` that the caller expected. For example, newly published
+    /// events are only for synced watchers, so a watcher that has fallen behind gives this result.
     Elsewhere,
-    /// The event was not queued, because the stream's queue is full or the hub has reached its limit on work under the
-    /// lock (`Budget::promise`). The watcher must later read history from this event's revision on.
+    /// A limit was reached, so the event was not queued. Either the stream's queue is full, or the hub has handled too
+    /// many events without releasing its lock (`Budget::promise`). The watcher must later read history, starting at
+    /// this event's revision.
     Full,
 }
 
@@ -93,11 +94,13 @@ pub(super) struct Stream {
     /// Bytes of queued events that were read from history.
     history_bytes: usize,
     revision: CurrentRevision,
-    /// The value of [`Budget::now`] when the client was last seen to keep up. [`Budget::now`] counts the bytes ever
-    /// queued for all streams. If that count grows far beyond `moved_at`, the hub drops this stream's queue.
+    /// The value of [`Budget::now`] (the total bytes ever queued for all streams) when this client last kept up. If
+    /// that total grows far beyond this value, the client has stopped reading, and the hub drops its queue.
     ///
-    /// The field is updated whenever the stream takes items from the queue. It is also updated when an event is added
-    /// to a queue that is empty, or that begins with an event of the same revision.
+    /// The client counts as keeping up:
+    ///
+    /// - when the stream takes items from the queue;
+    /// - when an event is added, and the queue is empty or begins with an event of the same revision.
     pub(super) moved_at: u64,
     /// Whether `wake` was called since the stream last took from the queue.
     woken: bool,
@@ -175,8 +178,8 @@ impl Stream {
         Some(watcher)
     }
 
-    /// Records that `items` more queued items are discarded. Discarded items are removed only once they make up more
-    /// than half of the queue, so the amortized cost per item is constant.
+    /// Adds `items` to the count of discarded items in the queue. Once more than half of the queue is discarded,
+    /// removes all those items in one pass. So the amortized cost per item is constant.
     pub(super) fn discard(&mut self, items: usize) {
         self.discarded += items;
         if self.discarded * 2 <= self.queue.len() {
@@ -236,10 +239,13 @@ impl Stream {
         let found = self.watchers.get_mut(&watch_id).filter(|watcher| watcher.stage == stage);
         let Some(watcher) = found else { return Given::Elsewhere };
 
-        // `budget` limits how many events the hub handles while it holds its lock. At the watcher's first event of a
-        // revision, charge for the whole revision: one event if the watcher watches a single key, and all events of the
-        // revision if it watches a range. Charge before applying the watcher's filters, because an event that is
-        // filtered out takes time as well.
+        // Count events against `budget`, which limits how long the hub holds its lock. Count a whole revision at once,
+        // at the watcher's first event in it:
+        //
+        // - A watcher of a single key costs one event.
+        // - A watcher of a range costs all events of the revision.
+        //
+        // Do this before applying the watcher's filters, because an event that is filtered out also takes time.
         if watcher.visiting != event.main {
             let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
             if !budget.promise(if is_single { 1 } else { revision.events }) {
@@ -279,9 +285,8 @@ impl Stream {
 
         let is_same_revision = |item: &Item| matches!(item, Item::Event { event: old, .. } if old.main == event.main);
         if self.queue.front().is_none_or(|oldest| is_same_revision(&oldest.item)) {
-            // The queue is empty or begins with the revision being added, so record that the client is keeping up.
-            // The hub drops the queue of a client that reads nothing while many bytes are queued (`Budget::is_stale`).
-            // A single huge revision must not trigger that, because the client has had no chance to read it.
+            // The queue is empty or begins with this revision, so the client is keeping up. Without this update, one
+            // huge revision could make the hub drop the queue (`Budget::is_stale`) before the client can read it.
             self.moved_at = budget.now();
         }
 

@@ -200,7 +200,7 @@ fn visit_all(link: &Link, each: &mut dyn FnMut(Address)) {
     }
 }
 
-/// What `check` computes for a subtree from its entries, to compare it with what the tree has cached.
+/// The properties of a subtree, recomputed by `check` so that it can verify the tree's cached values.
 #[cfg(test)]
 #[derive(Default)]
 struct Checked {

@@ -75,9 +75,9 @@ impl Recent {
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache the piece only if the read stopped before `to`, at its limit on bytes or records. `to` is
-                // usually the newest revision. A piece that ends there is soon outdated, because later reads also need
-                // the revisions that were written in the meantime.
+                // Cache the piece only if a limit on bytes or records stopped the read before `to`. A piece that
+                // reaches `to` usually ends at the newest revision. It would be of little use to later reads, because
+                // they also need the revisions that are written after it.
                 if piece.next <= to {
                     self.pieces.push_back(Cached { first: from, piece: piece.clone() });
                 }

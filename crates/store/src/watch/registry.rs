@@ -1,13 +1,12 @@
-//! The registry of all streams and watchers. It publishes events and moves watchers between stages.
+//! The registry of all streams and watchers. It publishes events and moves watchers between stages. `Stage` describes
+//! each stage, such as *synced* or *parked*.
 //!
-//! Everything here runs under the hub's single lock, so frequent operations must be short. Work on many watchers is
-//! done in batches of [`BATCH`], and the cost of publishing is proportional to the events that watchers get. Only rare
-//! operations, such as handling a snapshot or a repair, visit all watchers at once. History is read in
-//! [`super::catch_up`], outside the lock.
+//! Everything here runs under the hub's single lock, so frequent operations must be short:
 //!
-//! A *synced* watcher (`Stage::Synced`) gets events as they are published. A watcher that is behind gets its history in
-//! one of two ways. The *near queue* serves its watchers in order of arrival. The *shared scan* reads the log once for
-//! the watchers that are far behind. A watcher is *parked* while it waits for room in its stream's queue.
+//! - Work on many watchers is done in batches of [`BATCH`]. Only rare operations, such as handling a snapshot or a
+//!   repair, visit all watchers at once.
+//! - The cost of publishing is proportional to the events that watchers get.
+//! - History is read outside the lock, in [`super::catch_up`].
 
 use super::budget::{Budget, RevisionSize};
 use super::catch_up::SharedScan;
@@ -24,8 +23,8 @@ use std::sync::Arc;
 /// Maximum number of watchers that a bulk operation processes before it releases the hub's lock. A batch takes at most
 /// about a millisecond.
 pub(super) const BATCH: usize = 1_024;
-/// A watcher that is behind by fewer revisions than this waits in a FIFO queue for a read of its history
-/// (`Stage::Near`). A watcher that is further behind usually waits to join a shared scan of the log (`Stage::Far`).
+/// A watcher is *far* behind if it lags by at least this many revisions. Such a watcher usually waits for a shared scan
+/// of the log (`Stage::Far`). Other watchers that are behind get their history in order of arrival (`Stage::Near`).
 const NEAR_REVISIONS: i64 = 4_096;
 /// Maximum number of suspended watchers (`Stage::Parked`) that resume each time their stream takes items from its
 /// queue.
@@ -39,8 +38,9 @@ const WASTED_VISITS_MAX: usize = 1 << 20;
 /// One watcher.
 pub(super) struct Watcher {
     pub(super) spec: WatchSpec,
-    /// A unique number that tags the watcher's queued items. It distinguishes them from the items of an earlier watcher
-    /// with the same id, and changes when the watcher's own items are discarded.
+    /// A unique number that is copied into each item queued for this watcher. The stream sends an item only if the two
+    /// numbers still match. So the hub can discard the watcher's items by changing this number. The check also skips
+    /// the items of an earlier watcher with the same id.
     pub(super) generation: u64,
     pub(super) stage: Stage,
     /// The first revision that the watcher needs. Older events are skipped.
@@ -178,8 +178,8 @@ impl Registry {
         let address = Address { stream: stream_id, watch_id: spec.watch_id };
         let generation = self.next_generation;
         self.next_generation += 1;
-        // `Ended` is only a placeholder until `set_stage` gives the watcher its real stage below. `set_stage` first
-        // removes a watcher from the list of its old stage, and `Ended` has no such list.
+        // The watcher gets its real stage below, from `set_stage`. Until then `Ended` is a placeholder, because a
+        // watcher at that stage is in none of the hub's lists.
         let stage = Stage::Ended;
         let watcher =
             Watcher { spec, generation, stage, first, taking: 0, visiting: 0, queued: 0, reached: 0, active: false };
@@ -210,9 +210,8 @@ impl Registry {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
         let Some(watcher) = stream.watchers.get_mut(&watch_id) else { return };
         let before = std::mem::replace(&mut watcher.stage, stage);
-        // Forget which revision the watcher was last offered. At its new stage it may be offered that revision again.
-        // `Stream::give` must then count those events against `self.budget` again, which limits how long the hub's lock
-        // is held. Without this reset, `give` would treat the revision as already counted.
+        // At its new stage, the watcher may be offered the same revision again. Reset `visiting`, so that
+        // `Stream::give` treats that revision as new and counts its events against `self.budget` again.
         watcher.visiting = 0;
 
         self.lists.leave(&watcher.spec.range, address, before);
@@ -240,12 +239,13 @@ impl Registry {
         self.line_up_for(address, from, false);
     }
 
-    /// Schedules a watcher to read history from revision `from` on. `is_dense` means that the watcher matched many of
-    /// the records that were last read for it. Such a watcher does not wait for the shared scan of the log
-    /// (`Stage::Far`), however far behind it is.
+    /// Schedules a watcher to read history from revision `from` on, with two exceptions:
     ///
-    /// If `from` is not published yet, the watcher becomes synced instead. If its stream's queue has no room for
-    /// history, the watcher is parked.
+    /// - If `from` is not published yet, the watcher becomes synced.
+    /// - If its stream's queue has no room for history, the watcher is suspended (`park`).
+    ///
+    /// `is_dense` means that the watcher matched many of the records in its last read. Such a watcher never waits for
+    /// the shared scan of the log (`Stage::Far`).
     pub(super) fn line_up_for(&mut self, address: Address, from: i64, is_dense: bool) {
         if from > self.published {
             return self.join(address);
@@ -269,9 +269,9 @@ impl Registry {
         let stage = Stage::Parked { from, turn: self.turn() };
         self.set_stage(address, stage);
 
-        // A parked watcher resumes only when its stream calls `Registry::take`, so wake the stream. Queued events would
-        // wake it too, but the queue may be empty: the hub also parks watchers when it reaches its limit on work under
-        // the lock (`Budget::promise`).
+        // Wake the stream, because a parked watcher resumes only when its stream calls `Registry::take`. Do not rely on
+        // queued events to wake it, because the queue may be empty. The hub also parks watchers when it has handled too
+        // many events without releasing its lock (`Budget::promise`).
         if let Some(stream) = self.streams.get_mut(&address.stream) {
             stream.wake_once(&mut self.woken);
         }
@@ -334,8 +334,8 @@ impl Registry {
                 });
 
                 // From time to time, wake the background thread so that it drops the queues of clients that have
-                // stopped reading (`sweep_stale`). The argument names a stream to wake instead if there is no such
-                // thread. No stream should be woken here, so pass 0, which is never the id of a stream.
+                // stopped reading (`sweep_stale`). No stream has id 0, so the call does nothing if the hub has no
+                // background thread.
                 if self.budget.is_check_due() {
                     self.wake_history_reader(0);
                 }
@@ -440,9 +440,10 @@ impl Registry {
         left < BATCH
     }
 
-    /// Drops the queued events of clients that have stopped reading. The affected watchers are suspended (`park`), and
-    /// read those events from history once their client continues. `left` limits the work, as a number of watchers.
-    /// Returns the unused part of `left`.
+    /// Drops the queued events of clients that have stopped reading. Their watchers are suspended (`park`). When such a
+    /// client reads again, its watchers get the dropped events from history.
+    ///
+    /// `left` limits the work to about that many watchers. Returns the unused part of `left`.
     fn sweep_stale(&mut self, mut left: usize) -> usize {
         if self.stale.is_empty() && self.budget.is_check_due() {
             self.budget.note_check();

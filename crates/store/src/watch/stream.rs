@@ -157,10 +157,12 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // The events cannot be read. Normally `stop_at` either makes the watcher wait for a repair, or
-                        // ends it and returns `Broken`. But if the watcher had already ended (`taken.end`), it is no
-                        // longer registered, and `stop_at` returns `None`. Send `Broken` in that case too, because the
-                        // client has not yet been told that the watcher has ended.
+                        // These events cannot be read, so the watcher must stop. There are two cases:
+                        //
+                        // - The watcher is still registered. `stop_at` lets it wait for a repair, or cancels it and
+                        //   returns `Broken`.
+                        // - `Registry::take` has just removed the watcher (`taken.end` is set). `stop_at` then returns
+                        //   `None`. The client does not know yet that the watcher is gone, so send `Broken`.
                         let stopped = self.stop_at(watch_id, first.main, &error);
                         deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
                         continue;
@@ -176,17 +178,17 @@ impl WatchStream {
 
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
-            // The reply to a progress request says that all watchers have all events up to its revision. That would be
-            // false here, because one watcher's events could not be read. So drop the reply and repeat the request. If
-            // the failed watcher has ended, `request_progress` may return a new reply at once.
+            // One watcher's events could not be read, so a progress reply would wrongly claim that all watchers are up
+            // to date. Drop the reply and repeat the progress request. If that watcher was cancelled, the new request
+            // may be answered at once.
             Some(_) => deliveries.extend(self.request_progress()),
             None => {}
         }
         deliveries
     }
 
-    /// Handles a watcher whose events from `revision` on cannot be read. The watcher waits if the broken record may be
-    /// repaired, and ends otherwise.
+    /// Stops a watcher whose events from `revision` on cannot be read. If the broken record may still be repaired, the
+    /// watcher waits for the repair. Otherwise the watcher is cancelled, and the result is the message for its client.
     fn stop_at(&self, watch_id: i64, revision: i64, error: &DiskError) -> Option<Delivery> {
         let core = &self.hub.core;
         core.broken(error);
@@ -227,8 +229,8 @@ impl Registry {
             match queued.item {
                 Item::Event { event, .. } => {
                     // Choose the revision for the response header, as etcd does. Normally it is the event's revision.
-                    // After the watcher's last queued item, use `reached` instead if that is higher. `reached` is the
-                    // store's revision when the watcher last caught up, so the watcher has all events up to it.
+                    // But a watcher with nothing left in the queue has all events up to `reached`, the store's revision
+                    // when it last caught up. In that case, use the higher of the two.
                     taken.revision = if watcher.queued == 0 { event.main.max(watcher.reached) } else { event.main };
                     taken.events.push(event);
                     taken.progress = None;
@@ -246,8 +248,9 @@ impl Registry {
         }
         self.unpark(stream_id);
 
-        // Wake the stream again if items remain in its queue, or if it must read history itself. Otherwise, answer a
-        // pending progress request, provided that no watcher is behind.
+        // If the stream has more to do, wake it again. It has more to do if items remain in its queue, or if it must
+        // read history itself. A pending progress request is answered only when the queue is empty and no watcher is
+        // behind.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
         let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
         taking.must_work = self.history_reader.is_none() && waits_for_history;

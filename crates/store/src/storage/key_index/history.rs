@@ -10,8 +10,8 @@ use crate::kv::revision::Revision;
 use std::mem;
 use std::ops::Range;
 
-/// When a compaction drops versions from a history of at most this length, it copies the remaining versions to a new
-/// table. So a short history never holds unused rows. In a longer history, the dropped rows may stay in the table for a
+/// The maximum number of rows in a *short* history. When a compaction drops versions from a short history, it copies
+/// the remaining ones to a new table at once. A longer history may keep the dropped versions as unused rows for a
 /// while.
 const FEW: usize = 64;
 
@@ -21,8 +21,8 @@ pub(super) struct History {
     /// The position of the key in its leaf.
     pub(super) position: u8,
     table: VersionTable,
-    /// Number of rows at the start of `table` that a compaction has dropped, but that are not yet removed. It is always
-    /// less than half of the rows. Removing them lazily keeps compaction cheap for a key with millions of versions.
+    /// Number of unused rows at the start of `table`, always less than half of all rows. They hold versions that a
+    /// compaction has dropped. Removing them lazily keeps compaction cheap for a key with millions of versions.
     forgotten: u32,
 }
 
@@ -75,9 +75,11 @@ impl History {
 
     /// Returns this history without its `forgotten` oldest versions, or `None` if no version remains.
     ///
-    /// Usually the result is a copy of the remaining versions, and the caller can free `self` later. No copy is made if
-    /// `forgotten` is 0, or if the history is long and most of it remains. In these two cases the result takes over the
-    /// table of `self`, and any dropped versions stay in that table as unused rows.
+    /// Usually the remaining versions are copied, and the caller can free `self` later. In two cases the result takes
+    /// the table from `self` instead:
+    ///
+    /// - `forgotten` is 0.
+    /// - The table is long, and most of its rows remain. The dropped versions then stay in it as unused rows.
     pub(super) fn without(&mut self, forgotten: usize) -> Option<Self> {
         let (first, end) = (self.row(forgotten), self.table.len());
         if forgotten == 0 || (end > FEW && first < end / 2) {
@@ -169,9 +171,10 @@ impl Versions<'_> {
         Some((number, self.get(number))).filter(|(_, version)| version.revision() == revision)
     }
 
-    /// Returns how many of the oldest versions a compaction drops. Of the versions at or below `compact_revision`, the
-    /// compaction keeps only the newest. If that version is a deletion and is below `compact_revision`, it is dropped
-    /// too.
+    /// Returns how many of the oldest versions a compaction drops. It drops:
+    ///
+    /// - all versions at or below `compact_revision`, except for the newest of them;
+    /// - that newest one too, if it is a deletion below `compact_revision`.
     pub(crate) fn forgotten(self, compact_revision: i64) -> usize {
         let reached = self.partition_point(|version| version.main <= compact_revision);
         let Some(newest) = reached.checked_sub(1).map(|number| self.get(number)) else { return 0 };

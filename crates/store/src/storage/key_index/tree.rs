@@ -386,9 +386,9 @@ impl Node {
         }
     }
 
-    /// Adds a leaf with `live` live keys after the last leaf of this subtree. The new leaf is passed as a `Split`,
-    /// because its parent inserts it exactly as if the last leaf had split. Returns the node that the caller must
-    /// insert to the right of this one, if there is any.
+    /// Adds a leaf with `live` live keys after the last leaf of this subtree. This works exactly as if the last leaf
+    /// had split, so the new leaf is passed as a `Split`. If the result is a node, the caller must insert it to the
+    /// right of this one.
     fn push_leaf(&mut self, leaf: Split, live: u64) -> Option<Split> {
         let Self::Inner(inner) = self else { return Some(leaf) };
         let last = inner.children.len() - 1;

@@ -42,14 +42,16 @@ pub struct RevLog {
     pub(super) active: Option<Active>,
     /// Dead records of each segment in `sealed` and `active`.
     pub(super) dead: BTreeMap<u32, Arc<DeadRecords>>,
-    /// Cached byte counts of the segments. They exclude the length of `active`. While a rewrite copies live records
-    /// into new segments, the counts also exclude those new segments, until they replace the old ones in the log.
+    /// Cached byte counts of the segments. Two things are not counted:
+    ///
+    /// - the length of `active`;
+    /// - the new segments that a running rewrite is filling, until they replace the old ones.
     pub(super) sizes: Sizes,
     pub(super) retired: Vec<Retired>,
     pub(super) leftovers: Leftovers,
     pub(super) rewriting: Option<Rewriting>,
-    /// Ids of segments that `defragment` selected to be rewritten without their dead records. Normally a segment is
-    /// rewritten only when more than half of it is dead, but these segments may be mostly live.
+    /// Ids of the segments that `defragment` has selected for a rewrite, which removes their dead records. These
+    /// segments are rewritten even if they are mostly live. Other segments must normally be more than half dead.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
     /// Number of rewrites that have replaced segments since the log was opened.
@@ -158,8 +160,8 @@ impl RevLog {
         Ok(log)
     }
 
-    /// Creates an empty, read-only log as a stand-in for a log that cannot be opened. [`Self::view`] still gives
-    /// readers every segment in `segments` whose file can be opened, even if the file is damaged.
+    /// Creates an empty, read-only log to use in place of a log that cannot be opened. Readers can still reach the old
+    /// files: [`Self::view`] includes each of `segments` whose file can be opened, even if it is damaged.
     pub(crate) fn without_records(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -196,8 +198,8 @@ impl RevLog {
         }
     }
 
-    /// Returns the current segments for readers. Records that are appended later are readable through this view, too,
-    /// as long as they go into its newest segment.
+    /// Returns a view of the current segments, for readers. The view also shows records that are later appended to its
+    /// newest segment. It does not show segments that are created later.
     pub fn view(&self) -> Arc<SegmentSet> {
         self.view.clone()
     }
@@ -208,9 +210,13 @@ impl RevLog {
     }
 
     /// Appends a record and returns its location. The record is readable at once, and durable after the next sync.
+    /// `author` may be empty.
     ///
-    /// `revision` must be higher than every revision in the log, and `key_value` must be an encoded `mvccpb.KeyValue`.
-    /// `author` may be empty, and must have at most [`super::AUTHOR_BYTES_MAX`] bytes. The call panics otherwise.
+    /// Panics in these cases:
+    ///
+    /// - `revision` is not higher than every revision in the log.
+    /// - `key_value` is not an encoded `mvccpb.KeyValue`.
+    /// - `author` is longer than [`super::AUTHOR_BYTES_MAX`] bytes.
     pub fn append(
         &mut self,
         revision: Revision,
@@ -238,14 +244,15 @@ impl RevLog {
         self.has_failed = true;
     }
 
-    /// Marks a record that compaction has dropped, so that `open` skips it even if it is still in a file.
+    /// Marks a record as dead, because compaction has dropped it. `open` then skips the record even if it is still in a
+    /// file.
     ///
-    /// A record that a rewrite has copied to a new segment has two locations, but needs only one call. Pass the new
-    /// location if the rewrite has already reported it, and the old location otherwise.
+    /// While a segment is rewritten, a record can have an old and a new location. One call is enough for both. Pass the
+    /// new location if the rewrite has already reported it to the caller, and the old one otherwise.
     pub fn mark_dead(&mut self, location: Location) {
-        // A running rewrite may have copied the record, while the caller still knows only the old location. Mark the
-        // copy too. Otherwise a restart could bring back a deleted key: if compaction has dropped both a put and the
-        // later deletion, `open` would skip the deletion but load the unmarked copy of the put.
+        // If a running rewrite has copied the record to a new segment, mark the copy too. Otherwise a restart could
+        // bring back a deleted key. For example, suppose that compaction drops a put and the later deletion of its key.
+        // `open` would skip the deletion, but load the unmarked copy of the put.
         let copied = self.rewriting.as_ref().and_then(|rewriting| rewriting.copied_to(location));
         let is_placed = self.rewriting.as_ref().is_some_and(Rewriting::is_placed);
         if let Some(copied) = copied {
@@ -289,8 +296,8 @@ impl RevLog {
         self.sizes.retired_bytes
     }
 
-    /// Records that the checkpoint that was written after the latest sync is durable. Deletes the files that only older
-    /// checkpoints listed.
+    /// Tells the log that a new checkpoint is durable. That checkpoint must list the segments from the latest sync.
+    /// Deletes the files that only older checkpoints needed.
     pub fn checkpointed(&mut self) -> Result<(), DiskError> {
         self.release_files();
         while self.delete_file()? {}
@@ -308,8 +315,8 @@ impl RevLog {
         self.measure();
     }
 
-    /// Deletes one unused file, and returns whether there was such a file. The disk space is freed only when no
-    /// reader's [`SegmentSet`] refers to the segment.
+    /// Deletes one unused file, and returns whether there was such a file. Its disk space stays in use as long as a
+    /// reader's [`SegmentSet`] still refers to the segment.
     pub fn delete_file(&mut self) -> Result<bool, DiskError> {
         self.guarded(|log| {
             let is_needed =
