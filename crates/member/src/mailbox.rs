@@ -28,7 +28,7 @@ pub struct Turn {
     pub inputs: Vec<Input>,
     /// Callers' commands, in the order of arrival.
     pub commands: Vec<Command>,
-    /// Ids of commands whose callers have stopped waiting. The node may have received these commands earlier.
+    /// Ids of commands whose callers have stopped waiting. The commands may already be in the node.
     pub given_up: Vec<u64>,
     /// Whether the node thread must exit after this turn.
     pub is_stopped: bool,

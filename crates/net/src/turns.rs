@@ -32,8 +32,8 @@ const ROUND_BYTES: u64 = 1 << 20;
 /// building one piece of a long reply (see [`next_piece`]).
 const CROWDED_ROUND_BYTES: u64 = 32 << 10;
 
-/// Threshold for expensive work, such as building a reply of at least this size. Expensive work goes through the fair
-/// scheduler ([`next`]). Smaller work skips it, because such work costs less than the fixed overhead of a call.
+/// A reply of at least this size is built only when the fair scheduler ([`next`]) allows it. A smaller reply is built at
+/// once, because that costs less than the fixed overhead of a call.
 pub const LARGE_BYTES: u64 = 16 << 10;
 
 thread_local! {

@@ -210,7 +210,7 @@ pub(crate) fn message_to_raft(message: RaftMessage) -> Option<Message> {
 }
 
 /// Raft's `ConfChangeV2` as it is encoded in an entry. The type is declared again here so that prost can decode it.
-/// Entries come from the network, and we never pass such bytes to the `raft` crate's own decoder.
+/// Entries come from the network, and the `raft` crate's own decoder can overflow the stack on malformed input.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct MembersEntry {
     #[prost(uint32, tag = "1")]

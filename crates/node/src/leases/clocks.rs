@@ -236,7 +236,7 @@ impl LeaseClocks {
         self.order = None;
     }
 
-    /// On a leader, rebuilds the sorted tables of leases in `order`. Every deadline gets a new sequence number, which
+    /// On a leader, rebuilds `self.order`, the sorted tables of leases. Every deadline gets a new sequence number, which
     /// marks it as changed. So the leader sends all deadlines to the followers again.
     fn reorder(&mut self) {
         let Some(order) = &mut self.order else { return };

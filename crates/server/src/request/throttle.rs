@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// After an idle period, a rate limit allows a burst: as many calls at once as it normally allows in this time. For
-/// example, a limit of 1,000 calls per second allows a burst of about 100 calls.
+/// The size of the burst that a rate limit allows after an idle period, expressed as a time. For example, with a limit of
+/// 1,000 calls per second, 100 ms allow a burst of 100 calls.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);

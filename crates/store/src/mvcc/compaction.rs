@@ -10,10 +10,10 @@
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
-use crate::mvcc::hash::HashRun;
+use crate::mvcc::hash::{HashRun, Purpose};
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Spent;
-use crate::storage::revlog::{Checksums, Location, RevLog, Shortage};
+use crate::storage::revlog::{Location, RevLog, Shortage};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::mem;
@@ -193,7 +193,7 @@ fn begin(core: &Core, job: &Job) -> Stage {
         return Stage::Pruning(Pruning::default());
     }
     let state = core.state.read();
-    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, true, Checksums::Listed)))
+    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, Purpose::Compaction)))
 }
 
 /// Does one step of pruning: removes the unreachable versions of some keys from the index, and marks some of their

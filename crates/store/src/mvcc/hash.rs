@@ -27,8 +27,7 @@ use crate::storage::revlog::{Checksums, Payload, Payloads};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
-/// Maximum number of records that are looked up in the key index before the state's lock is released. Only records at
-/// or below the compact revision need a lookup, which decides whether they are hashed.
+/// Maximum number of records that are looked up in the key index before the state's lock is released.
 const RECORDS_PER_TURN: usize = 1_024;
 /// Visiting one key in the index uses this many bytes of a step's work budget (`bytes_max` in `HashRun::step`).
 const KEY_COST_BYTES: usize = 64;
@@ -39,6 +38,16 @@ const BYTES_PER_TURN: usize = 1 << 20;
 /// Maximum number of attempts for one HashKV request. A concurrent compaction makes the hash start again.
 const RUNS_MAX: usize = 8;
 
+/// The reason for computing a hash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// A client or another member has asked for the hash. It may suspect damage, so every record is read from disk.
+    Request,
+    /// A compaction saves the hash before it removes history. To be faster, it uses the checksums that compressed files
+    /// store for their records.
+    Compaction,
+}
+
 /// One computation of the hash, which proceeds in steps.
 pub(crate) struct HashRun {
     scan: Payloads,
@@ -47,14 +56,11 @@ pub(crate) struct HashRun {
     revision: i64,
     /// The history is hashed as if the last compaction had been at this revision.
     compact_revision: i64,
-    /// Decides which old records are hashed. A record at or below `compact_revision` is hashed only if it is its key's
-    /// current version at this revision.
+    /// A record at or below `compact_revision` is hashed only if it is its key's current version at this revision.
     ///
-    /// The value is normally `revision`. But suppose that no key exists at `revision`, and a compaction there would
-    /// remove every record. In that special case etcd uses `compact_revision`, and so do we.
+    /// As in etcd, the value is normally `revision`, but it is `compact_revision` if the store was empty at `revision`.
     reference: i64,
-    /// Checks for etcd's special case (see `reference`) before the hashing begins. It is `None` if the check is not
-    /// needed or has finished.
+    /// The search that finds out whether the store was empty at `revision`. It is `None` once the answer is known.
     search: Option<Search>,
     old: Vec<Payload>,
     /// The revision of the empty record that a restore with `--bump-revision` wrote to raise the revision. It is `None`
@@ -62,20 +68,19 @@ pub(crate) struct HashRun {
     bump_marker: Option<i64>,
 }
 
-/// A search of the key index for any key that exists at the revision being hashed. etcd computes its hash differently
-/// if there is none; see `HashRun::reference`.
-///
-/// If `deletions` is true, the search also accepts a key that was deleted at exactly that revision. The search runs in
-/// steps, because it may have to skip many deleted keys.
+/// Finds out whether the store was empty at a revision, by searching the key index for any key that existed then. The
+/// search runs in steps, because it may have to skip many deleted keys.
 struct Search {
+    /// Whether a key counts as existing at the revision that deleted it. etcd counts it so in the hash of a compaction,
+    /// but not in a hash that was requested.
     deletions: bool,
     /// The key at which the next step starts.
     next: Bytes,
 }
 
 impl Search {
-    /// Checks up to `keys_max` more keys. Returns whether a compaction at `revision` would keep any record, or `None`
-    /// if more steps are needed. Writes between steps do not affect the result, because they have higher revisions.
+    /// Checks up to `keys_max` more keys. Returns whether any key existed at `revision`, or `None` if more steps are
+    /// needed. Writes between steps do not affect the result, because they have higher revisions.
     fn step(&mut self, state: &State, revision: i64, keys_max: usize) -> Option<bool> {
         let (mut left, mut any) = (keys_max.max(1), false);
         let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
@@ -96,21 +101,15 @@ impl Search {
 
 impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
-    ///
-    /// etcd computes its hash differently if no key exists at `revision` (see `HashRun::reference`). If `deletions` is
-    /// true, a key that was deleted at exactly `revision` still counts as existing for that purpose.
-    pub(crate) fn new(
-        state: &State,
-        revision: i64,
-        compact_revision: i64,
-        deletions: bool,
-        checksums: Checksums,
-    ) -> Self {
-        // etcd computes its hash differently if no key exists at `revision` (see the field `reference`). A `Search`
-        // checks for that special case. It is not needed if any of the following is true:
-        // - The store was never compacted. The special case only affects records up to the compact revision.
-        // - A key is known to exist at `revision`.
-        // - A restore with `--bump-revision` wrote an empty marker record, which counts as an existing key.
+    pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, purpose: Purpose) -> Self {
+        let deletions = purpose == Purpose::Compaction;
+        let checksums = if purpose == Purpose::Compaction { Checksums::Listed } else { Checksums::Computed };
+
+        // Which compacted records are hashed depends on whether the store was empty at `revision`. Finding that out
+        // takes a search, except in these cases:
+        // - The store was never compacted, so the answer does not matter.
+        // - `revision` is the newest one, and the store has keys.
+        // - A restore with `--bump-revision` wrote a marker record, which counts as a key.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
         let is_known = compact_revision <= 0 || keeps_any;
@@ -231,7 +230,7 @@ fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
             return Err(Error::FutureRevision);
         }
         let revision = if asked == 0 { state.revision } else { asked };
-        let run = HashRun::new(&state, revision, state.compact_revision, false, Checksums::Computed);
+        let run = HashRun::new(&state, revision, state.compact_revision, Purpose::Request);
         (run, revision, state.compact_revision, state.revision)
     };
 

@@ -45,7 +45,7 @@ pub use stream::WatchStream;
 /// A callback that notifies a stream's task or the history reader's thread that it has work to do.
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// The hub at which watch streams and their watchers register. It is cheap to clone.
+/// Distributes the store's changes to the watchers that have registered here. It is cheap to clone.
 #[derive(Clone)]
 pub struct WatchHub {
     core: Arc<Core>,

@@ -384,7 +384,7 @@ impl Stream {
         self.parked.iter().take(count).map(|(_, watch_id)| *watch_id).collect()
     }
 
-    /// Marks a watcher that was synced as behind. `revision` is the first revision that it did not get.
+    /// Records that a synced watcher has fallen behind. `revision` is the first revision that it did not get.
     pub(super) fn fall(&mut self, watch_id: i64, revision: i64) {
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
             watcher.stage = Stage::Fallen(revision.max(watcher.first));
