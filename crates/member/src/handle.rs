@@ -272,7 +272,7 @@ impl MemberHandle {
         &self.inner.parts.reader
     }
 
-    /// Returns the ids and the name of this member.
+    /// Returns this member's cluster id, member id and name.
     pub fn identity(&self) -> &Identity {
         &self.inner.parts.identity
     }

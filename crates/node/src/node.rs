@@ -7,7 +7,7 @@
 //! The node guarantees three things:
 //! - Effects are returned in the order in which they must be carried out.
 //! - The entries that follow a snapshot are written to the log only after the store has installed that snapshot.
-//! - A command is reported as refused only if no member has proposed it.
+//! - A command is reported as refused only if it is in no member's Raft log.
 
 mod commands;
 mod failover;

@@ -28,9 +28,8 @@ use std::time::{Duration, Instant};
 /// process that resumes after a long suspension would run all missed ticks, and conclude that its peers are gone.
 const TICKS_MAX: u32 = 3;
 
-/// Longest time, in ticks, that a follower may sleep past its next tick after a message from its leader. The leader's
-/// next message normally wakes the follower within this time, so the tick needs no wake-up of its own. The delay is
-/// safe because it is shorter than an election timeout.
+/// To save wake-ups, a follower runs its tick when the leader's next message arrives, instead of waking up for the tick.
+/// The tick may then be late by up to this many ticks. That is safe, because it is less than an election timeout.
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
 /// The state of the node thread.

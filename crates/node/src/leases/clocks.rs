@@ -236,8 +236,8 @@ impl LeaseClocks {
         self.order = None;
     }
 
-    /// On a leader, rebuilds `self.order`, the sorted tables of leases. Every deadline gets a new sequence number, which
-    /// marks it as changed. So the leader sends all deadlines to the followers again.
+    /// On a leader, rebuilds `self.order`, which sorts the leases by deadline and by latest change. Every deadline gets a
+    /// new sequence number, which marks it as changed. So the leader sends all deadlines to the followers again.
     fn reorder(&mut self) {
         let Some(order) = &mut self.order else { return };
         for clock in self.by_id.values_mut() {

@@ -3,9 +3,9 @@
 //! The leader numbers its updates, and the follower applies them only in that order. So a delayed update cannot undo a
 //! newer renewal.
 //!
-//! A restarted follower has forgotten which updates it has applied, so it must ignore those that were sent before the
-//! restart. So at each start, it picks a random number as the *name* of its copy of the deadlines. The leader puts that
-//! name into each update, and the follower ignores updates with any other name.
+//! A restarted follower must ignore the updates that were sent before its restart, because it has forgotten which of
+//! them it had applied. To recognize them, it picks a random number at each start, called `name`. The leader puts that
+//! number into each update, and the follower ignores updates with any other number.
 
 use super::LeaseClocks;
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseUpdate, LeaseUpdateAck};

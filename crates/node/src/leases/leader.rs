@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// Maximum number of `LeaseExpire` commands in one log entry. The leader proposes the next such entry only after the
 /// previous one is applied, so that clients' commands get their turn in between.
 const EXPIRIES_MAX: usize = 1_000;
-/// How many ms the leader waits before it proposes a `LeaseExpire` command again. A retry is needed if the store
+/// The time after which the leader proposes a `LeaseExpire` command again. A retry is needed if the store
 /// applied the command without ending the lease, for example during a CORRUPT alarm.
 const EXPIRY_RETRY_MS: u64 = 500;
 

@@ -73,8 +73,8 @@ impl Authorized {
     /// Computes a write's allowance, and waits until the `costly_writes` queue grants a permit for that much work. The
     /// allowance is the measured cost plus a margin. The apply loop refuses the write if it costs more than that.
     async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
-        // Measuring delays all other connections of this thread. So wait for this connection's turn (`turns::next`),
-        // and stop measuring if the cost exceeds `SHORT_WORK_MAX`. In that case, measure again on a blocking thread.
+        // While this thread measures the cost, its other connections have to wait. So it measures only in this
+        // connection's turn, and only up to `SHORT_WORK_MAX`. A more costly write is measured on a blocking thread.
         let connection = self.connection().number();
         turns::next(connection).await;
         let short = self.cost(operation, SHORT_WORK_MAX);

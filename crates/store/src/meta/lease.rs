@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The longest TTL in seconds, as in etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
-/// One lease.
+/// A lease with its TTL and the keys that are attached to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
     /// The granted TTL, in seconds.

@@ -20,7 +20,7 @@ pub struct TxnReading<'a> {
     choosing: Choosing<'a>,
     /// The operations of the branches that the comparisons chose; `None` until all comparisons are evaluated.
     steps: Option<Vec<Step<'a>>>,
-    /// Number of steps that have been started.
+    /// The position in `steps` of the next step to start.
     passed: usize,
     /// The replies to the ranges so far, in the order of the steps.
     found: Vec<RangeReply>,

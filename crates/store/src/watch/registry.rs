@@ -377,8 +377,8 @@ impl Registry {
     }
 
     /// Removes two kinds of watchers from `Lists::synced`, so that `publish` stops visiting them: watchers of closed
-    /// streams, and watchers that have just fallen behind. Those that have fallen behind then wait until their stream's
-    /// queue has room (`park`).
+    /// streams, and watchers that have just fallen behind. The second kind is suspended until its stream's queue has
+    /// room (`park`).
     fn unlist_absent(&mut self) {
         for address in std::mem::take(&mut self.fallen) {
             if let Some(Stage::Fallen(from)) = self.stage_of(address) {

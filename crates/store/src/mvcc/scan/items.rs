@@ -205,8 +205,8 @@ impl RangeItems {
         KeptFiles(views.collect())
     }
 
-    /// Returns whether another member may be able to repair the damaged record on which `next_encoded` failed. After
-    /// the repair, the next call of `next_encoded` resumes at that record.
+    /// Returns whether a broken record may still be repaired with a copy from another member. If `next_encoded` has
+    /// failed at that record, it can be called again after the repair, and resumes there.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }
