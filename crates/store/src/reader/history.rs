@@ -2,7 +2,6 @@
 
 use super::StoreReader;
 use crate::error::Error;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::state::decode_key_value;
 use crate::storage::key_index::Version;
 use crate::storage::revlog::Record;
@@ -19,7 +18,7 @@ impl StoreReader {
     /// Returns the versions that compaction has left, newest first. The header holds only the revision. Reads from disk.
     pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
         let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
-        self.core.load_history(WHOLE_HISTORY).map_err(|error| self.core.broken(&error))?;
+        self.load_history()?;
         let state = self.core.state.read();
         let all = state.index.get(&request.key);
         // The index may still hold compacted versions, since compaction runs in the background.

@@ -5,7 +5,6 @@
 use super::StoreReader;
 use crate::error::Error;
 use crate::kv::range::KeyRange;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::state::{TURN_WORK, key_work};
 use crate::storage::key_index::Versions;
 use bytes::Bytes;
@@ -32,7 +31,7 @@ struct Folders {
 impl StoreReader {
     /// Returns the largest folders below a prefix, largest first. This visits every key there, so do not call it on a network thread.
     pub fn usage(&self, prefix: &Bytes) -> Result<UsageResponse, Error> {
-        self.core.load_history(WHOLE_HISTORY).map_err(|error| self.core.broken(&error))?;
+        self.load_history()?;
 
         let mut folders = Folders::default();
         let mut range = KeyRange::of_prefix(prefix);

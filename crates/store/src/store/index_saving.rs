@@ -5,7 +5,7 @@
 //! a start reads their footers in a moment. `KEYS` is saved only while the history is long.
 
 use crate::meta::feature_level::FeatureLevel;
-use crate::mvcc::backfill::{Backfill, WHOLE_HISTORY};
+use crate::mvcc::backfill::Backfill;
 use crate::storage::disk::Disk;
 use crate::storage::index_file::{self, IndexReader, IndexWriter, remove_unfinished};
 use crate::storage::key_index::{Depth, KeyIndex};
@@ -131,8 +131,7 @@ impl Store {
 
     /// Returns whether the older versions and the deletions are so many that a start should not wait for them.
     fn is_history_long(&self, index: &KeyIndex) -> bool {
-        self.core.backfill.lacks(WHOLE_HISTORY)
-            || index.versions() - index.live() >= index.live().max(self.versions_worth_saving())
+        self.lacks_history() || index.versions() - index.live() >= index.live().max(self.versions_worth_saving())
     }
 
     /// Does one step of saving a file. Returns false if none is being saved.
@@ -168,7 +167,7 @@ impl Store {
         // Beside `KEYS`, it is enough that `INDEX` is valid, because the backfill adds the later segments.
         let covered = &self.saving.all.covered;
         let is_enough = if is_long { !covered.is_empty() && sealed.starts_with(covered) } else { *covered == sealed };
-        if is_large && !is_enough && !self.core.backfill.lacks(WHOLE_HISTORY) {
+        if is_large && !is_enough && !self.lacks_history() {
             self.save_at_once(Depth::All);
         }
 

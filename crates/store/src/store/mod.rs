@@ -11,7 +11,7 @@ pub mod salvage;
 pub mod seed;
 
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
-use crate::apply::txn::names_revision;
+use crate::apply::txn::awaits_history;
 use crate::apply::{AppliedCompaction, Applier};
 use crate::auth::AuthView;
 use crate::error::{DiskError, Error};
@@ -44,7 +44,6 @@ use index_saving::IndexSaving;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
-use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, CommandBatch, ConfState, LeaseRecord};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -306,7 +305,11 @@ impl Store {
         // Decoding should not fail: a member encoded the entry in this format, and the log's checksum has verified it.
         let batch = CommandBatch::decode(batch)
             .map_err(|error| DiskError::corrupt("log", index, format!("entry {index} is no command batch: {error}")))?;
-        self.load_history_for(&batch)?;
+
+        let mut operations = batch.commands.iter().filter_map(|command| command.operation.as_ref());
+        if operations.any(|operation| awaits_history(&self.core, operation)) {
+            self.core.load_history(WHOLE_HISTORY)?;
+        }
 
         let resumed = self.unfinished.take();
         // `resumed` is set if an earlier call failed partway through this entry. That call's watch events are lost, so
@@ -360,23 +363,6 @@ impl Store {
         }
         self.applied(index, term, watched.then_some(&mut events));
         Ok(outcome)
-    }
-
-    /// Finishes loading the older versions of the keys after startup, if a transaction in the batch reads at a specific
-    /// revision.
-    ///
-    /// Even a read at a recent revision needs those versions. Its cost includes visiting deleted keys, which are loaded
-    /// with the older versions, and every member must compute the same cost.
-    fn load_history_for(&self, batch: &CommandBatch) -> Result<(), DiskError> {
-        if !self.core.backfill.lacks(WHOLE_HISTORY) {
-            return Ok(());
-        }
-
-        let compact_revision = self.core.state.read().compact_revision;
-        let reads_history = batch.commands.iter().any(|command| {
-            matches!(&command.operation, Some(Operation::Txn(request)) if names_revision(request, compact_revision))
-        });
-        if reads_history { self.core.load_history(WHOLE_HISTORY) } else { Ok(()) }
     }
 
     /// Returns whether an entry is only partly applied, because a command needs a record that cannot be read. Until the
@@ -587,7 +573,7 @@ impl Store {
         let compresses = self.may_compress();
 
         // Compaction needs the older versions of the keys, so it waits until they are loaded.
-        if self.core.backfill.lacks(WHOLE_HISTORY) {
+        if self.lacks_history() {
             return self.core.advance_backfill(bytes_max);
         }
 
@@ -599,6 +585,11 @@ impl Store {
             || self.begin_saving_if_due();
         self.count_sizes();
         Ok(more)
+    }
+
+    /// Returns whether the older versions of the keys are not loaded yet. [`Self::maintain`] frees no space until they are.
+    pub fn lacks_history(&self) -> bool {
+        self.core.backfill.lacks(WHOLE_HISTORY)
     }
 
     /// Returns `Some` if [`Self::maintain`] has postponed the rewriting of segment files because the disk is too full.

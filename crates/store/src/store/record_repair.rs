@@ -64,10 +64,14 @@ impl StoreReader {
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
         let view = self.core.state.read().view.clone();
-        let is_beyond_repair = view.suspects().any(|segment| segment.is_beyond_repair());
+        let is_foreign = view.suspects().any(|segment| segment.condition().is_foreign());
+        let lost: BTreeSet<u32> =
+            view.suspects().filter(|segment| segment.is_lost()).map(|segment| segment.id()).collect();
         drop(view);
-        // The history is loaded in any case, because compaction waits for it, and it has paused at the damage.
-        if self.core.load_history(WHOLE_HISTORY).is_err() || is_beyond_repair {
+
+        // Load the history even if the result is already clear. Its loading in the background has paused because of the
+        // damage, and compaction waits for it.
+        if self.core.load_history(WHOLE_HISTORY).is_err() || is_foreign {
             return Examined::TooMany;
         }
 
@@ -94,6 +98,10 @@ impl StoreReader {
             };
 
             for (key, version) in candidates {
+                // Repaired records could not be moved out of a lost file, because that needs the file's footer.
+                if lost.contains(&version.location.segment) {
+                    return Examined::TooMany;
+                }
                 if !is_whole(&view, &key, &version) {
                     wanted.insert((version.main, version.sub), Wanted { key, version, told: None });
                 }

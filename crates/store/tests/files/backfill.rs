@@ -381,6 +381,31 @@ fn a_file_whose_unread_directories_are_both_broken_comes_back_with_a_snapshot() 
 }
 
 #[test]
+fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
+    let mut sound = Member::with(&history(17, 600, 3_000), 16 << 10);
+    sound.settle();
+    sound.compress().unwrap();
+    let path = sound.compressed().swap_remove(0);
+    let length = sound.disk.contents(&path).unwrap().len();
+    let mut member = sound.copy().unwrap();
+    [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(&path, byte, 0));
+    assert!(!member.scrub());
+    assert_eq!(member.store.reader().examine(), Examined::TooMany);
+
+    for member in [&mut member, &mut sound] {
+        (0..150).for_each(|number| member.apply(put(format!("key/{number:03}"), "new", 0)).unwrap());
+        member.apply(compact(member.store.reader().revision())).unwrap();
+        member.settle();
+    }
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.store.renew();
+    member.settle();
+
+    assert!(member.disk.contents(&path).is_none());
+    member.copy().unwrap().assert_same(&sound, "without the file");
+}
+
+#[test]
 fn the_newest_versions_are_saved_only_while_the_history_is_long() {
     let mut member = long(&history(12, 1_500, 100));
     for (revision, is_long) in [(30, true), (member.store.reader().revision(), false)] {

@@ -275,6 +275,11 @@ impl RevLog {
                 Some(current) => current,
                 None => {
                     rewriting.copies_starts.push(rewriting.copies.len());
+                    // A damaged segment without live records is dropped unread, since even its footer may be lost.
+                    if source.condition().needs_rewrite() && self.live_bytes_of(&source) == 0 {
+                        position += 1;
+                        continue;
+                    }
                     open_source(&source)?
                 }
             };

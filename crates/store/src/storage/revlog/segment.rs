@@ -251,9 +251,10 @@ impl Segment {
         &self.condition
     }
 
-    /// Returns whether the file is so damaged that replacing single records cannot repair it. This may read the file.
-    pub(crate) fn is_beyond_repair(&self) -> bool {
-        self.condition.is_foreign() || self.compressed().is_some_and(|file| file.is_lost())
+    /// Returns whether nothing in the file can be read, because it is compressed and both of its directories are broken.
+    /// This may read the file.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.compressed().is_some_and(|file| file.is_lost())
     }
 
     /// Records that the file was deleted.
