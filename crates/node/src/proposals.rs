@@ -266,7 +266,7 @@ impl Proposals {
         self.waiting.is_empty()
     }
 
-    /// Returns the oldest waiting commands whose total size is at most `bytes_max`. The first command is always
+    /// Returns as many of the oldest waiting commands as fit into `bytes_max`. The first command is always
     /// included, even if it alone exceeds `bytes_max`.
     pub(crate) fn next_batch(&mut self, bytes_max: usize) -> impl Iterator<Item = &mut Command> {
         let count = self.count_within(bytes_max, usize::MAX);

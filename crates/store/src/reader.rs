@@ -176,6 +176,11 @@ impl StoreReader {
         scan::begin(&self.core, request, None)
     }
 
+    /// Returns whether the store has yet to load its older versions, as is the case just after a start.
+    pub fn lacks_history(&self) -> bool {
+        self.core.backfill.lacks(WHOLE_HISTORY)
+    }
+
     /// Returns whether applying an operation would have to wait until the store has loaded its older versions. That can
     /// happen just after a start.
     pub fn awaits_history(&self, operation: &Operation) -> bool {

@@ -3,14 +3,12 @@ package cluster
 // A member with a long history serves before it has loaded that history.
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -56,7 +54,9 @@ func TestALongHistoryAfterAStart(t *testing.T) {
 	needsQuorate(t)
 	t.Parallel()
 	s, folder := stoppedWithHistory(t)
-	get := func(revision int64) *pb.RangeRequest { return &pb.RangeRequest{Key: []byte("key/7"), Revision: revision} }
+	get := func(revision int64) *pb.RangeRequest {
+		return &pb.RangeRequest{Key: []byte("key/7"), Revision: revision}
+	}
 	writeAndRead := &pb.TxnRequest{Success: []*pb.RequestOp{
 		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("other")}}},
 		{Request: &pb.RequestOp_RequestRange{RequestRange: get(12)}},
@@ -97,10 +97,8 @@ func TestALongHistoryAfterAStart(t *testing.T) {
 	_, err = kv.Put(within(t), &pb.PutRequest{Key: []byte("other")})
 	Must(t, err)
 
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	_, err = pb.NewMaintenanceClient(s.Conn()).Defragment(ctx, &pb.DefragmentRequest{})
-	if err == nil {
-		t.Error("a defragmentation that could do nothing reports success")
+	_, err = pb.NewMaintenanceClient(s.Conn()).Defragment(within(t), &pb.DefragmentRequest{})
+	if err == nil || !strings.Contains(err.Error(), "corrupt cluster") {
+		t.Errorf("a defragmentation that can do nothing is answered with %v", err)
 	}
 }

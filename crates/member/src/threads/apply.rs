@@ -261,11 +261,6 @@ impl ApplyThread {
     ///
     /// If the lack of space is only temporary (`Shortage::Passing`), does nothing, and the callers keep waiting.
     fn report_rewritten(&mut self) {
-        // A damaged file can keep the store from loading its history. Nothing has been rewritten then.
-        if self.apply_loop.store.lacks_history() {
-            return;
-        }
-
         let lacks_room = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
             shortage => shortage == Some(Shortage::Lasting),

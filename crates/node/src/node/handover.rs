@@ -25,7 +25,7 @@ pub(super) struct Handover {
     disk: Progress,
     /// Detects a hanging store: entries wait to be applied, but the applied index does not advance.
     store: Progress,
-    /// Ticks for which the disk or the store has made no progress, whichever is longer.
+    /// Number of ticks that the disk or the store has gone without progress. If both hang, it is the larger number.
     stalled_ticks: u64,
     /// The followers' newest replies to heartbeats.
     followers: BTreeMap<u64, Follower>,

@@ -119,6 +119,9 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
 /// Runs a long range scan on another thread. Returns `None` if the scan is part of a transaction, and compaction has
 /// removed the revision at which that transaction reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
+    if long.awaits_history() {
+        call.await_history().await?;
+    }
     call.read_on_blocking_thread(long.holds_contents(), move || long.run()).await
 }
 

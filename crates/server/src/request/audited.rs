@@ -198,7 +198,7 @@ fn add_txn(keys: &mut Vec<KeyUse>, txn: pb::TxnRequest, branches: &mut dyn Itera
     keys.extend(txn.compare.into_iter().map(|compare| KeyUse::new("compare", compare.key, compare.range_end)));
 }
 
-/// Joins URLs, and leaves out any user and password in them.
+/// Joins URLs. Of a URL that contains a user or password, only the part after them is kept.
 fn without_logins(urls: &[String]) -> String {
     let hosts: Vec<&str> = urls.iter().map(|url| url.rsplit_once('@').map_or(&url[..], |(_, host)| host)).collect();
     hosts.join(",")

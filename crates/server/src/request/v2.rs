@@ -87,9 +87,8 @@ impl V2Request {
     /// Authorizes a read that v2 auth allows to everyone, such as the statistics or the list of members. If v2 auth is
     /// off and v3 auth is on, the user needs the v3 role root.
     pub(crate) async fn authorize_page(&self) -> Option<Authorized> {
-        // Check `has_v3_auth` first, so that `accounts().enabled()` is skipped while v3 auth is off. `enabled()` reads
-        // a v2 key, and each such read increments a counter in the v2 statistics. A request that only fetches the
-        // statistics should not change them.
+        // While v3 auth is off, fetching the v2 statistics must not change them. So `has_v3_auth` is checked first:
+        // `enabled()` reads a v2 key, and the statistics count that read.
         if !self.has_v3_auth() || self.accounts().enabled() {
             return Some(self.as_caller(Principal::Anonymous));
         }

@@ -53,8 +53,7 @@ impl Authorized {
         // The apply loop would load the history itself, but all later writes would wait for it. And if a damaged file
         // keeps the history from loading, only a write that is not in the log yet can still be refused.
         if self.reader().awaits_history(&operation) {
-            let reader = self.reader().clone();
-            self.read_on_blocking_thread(false, move || reader.load_history()).await?;
+            self.await_history().await?;
         }
 
         if cost::needs_allowance(&operation) {

@@ -136,9 +136,9 @@ impl Core {
     }
 
     /// Returns whether a read at `revision` must first call [`Self::load_history`]. A compacted revision needs no
-    /// history, because the read is refused. The caller must not hold the state's lock.
+    /// history, because the read is refused, and 0 stands for the newest one. The caller must not hold the state's lock.
     pub(crate) fn lacks_history(&self, revision: i64) -> bool {
-        self.backfill.lacks(revision) && revision >= self.state.read().compact_revision
+        revision > 0 && self.backfill.lacks(revision) && revision >= self.state.read().compact_revision
     }
 
     /// Runs one step of the backfill as background work. Returns whether the store may have more background work to do.

@@ -259,8 +259,8 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
         state.view = view;
     }
 
-    // `orphans` are the copies for which `relocate` found no matching version in the index. Nothing can read them, so
-    // mark them dead to let their space be reclaimed.
+    // `orphans` are records that the rewrite has copied, but whose versions are no longer in the index. Nothing can
+    // read them, so mark them dead to let their space be reclaimed.
     for location in orphans {
         log.mark_dead(location);
     }

@@ -588,7 +588,7 @@ impl Store {
     }
 
     /// Returns whether the older versions of the keys are not loaded yet. [`Self::maintain`] frees no space until they are.
-    pub fn lacks_history(&self) -> bool {
+    fn lacks_history(&self) -> bool {
         self.core.backfill.lacks(WHOLE_HISTORY)
     }
 
