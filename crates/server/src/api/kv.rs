@@ -75,24 +75,26 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
         return Box::pin(read_many(call, request)).await;
     }
 
-    // Looking up one key is fast, but encoding a large value is not. So for a large value, wait until the thread's
-    // round-robin scheduler (`turns`) picks this connection.
-    let reply = match call.reader().begin_range(request)? {
-        Ranged::Done(reply) => reply,
-        // Shortly after a start, a read at an old revision has to wait until the store has loaded its history.
-        Ranged::Long(long) => Box::pin(read_long(call, long)).await?.ok_or(Error::Compacted)?,
+    // A future stores every value that lives across an `await`. So the rare case gets a boxed future of its own, which
+    // keeps the future of every other call small.
+    let rest = match call.reader().begin_range(request)? {
+        Ranged::Done(reply) if reply.items.encoded_bytes() < LARGE_BYTES => return Ok(reply),
+        ranged => Box::pin(finish_key(call, ranged)),
     };
-    let bytes = reply.items.encoded_bytes();
-    if bytes < LARGE_BYTES {
-        return Ok(reply);
-    }
+    rest.await
+}
 
-    // Box the reply to keep this function's future small. The future stores every value that lives across an `await`,
-    // and a box needs only a pointer there.
-    let reply = Box::new(reply);
+/// Finishes the read of one key that has a large value, or that has to wait until the store has loaded its history.
+async fn finish_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Error> {
+    let reply = match ranged {
+        Ranged::Done(reply) => reply,
+        Ranged::Long(long) => read_long(call, long).await?.ok_or(Error::Compacted)?,
+    };
+
+    // Encoding a large value takes long, so wait until the thread's round-robin scheduler picks this connection.
     turns::next(call.connection().number()).await;
-    turns::made(bytes);
-    Ok(*reply)
+    turns::made(reply.items.encoded_bytes());
+    Ok(reply)
 }
 
 /// Reads a range of keys. A long scan runs on another thread, so that it does not block this thread's connections.

@@ -138,10 +138,11 @@ impl Authorized {
     /// A request that needs them calls this before [`Self::read_on_blocking_thread`]. It would otherwise wait there, and
     /// keep long reads of the current revision out of the queue.
     pub(crate) async fn await_history(&self) -> Result<(), Error> {
-        if !self.reader().lacks_history() {
-            return Ok(());
-        }
+        // The box keeps the future of every call small.
+        if self.reader().lacks_history() { Box::pin(self.load_history()).await } else { Ok(()) }
+    }
 
+    async fn load_history(&self) -> Result<(), Error> {
         // Only one blocking thread loads at a time. It keeps the lock even if the client cancels the call.
         let loading = self.gate().history_loading.clone().lock_owned().await;
         let reader = self.reader().clone();
