@@ -425,7 +425,7 @@ impl ApplyThread {
     /// Updates the peer connections to match the member table. If the previous table is given in `before`, also logs
     /// the differences.
     ///
-    /// If this member was removed from the cluster, it keeps running for now, because the others may still need it for
+    /// If this member was removed from the cluster, it does not stop at once, because the others may still need it for
     /// a quorum. It waits for a peer to confirm the removal (see `peer`). That confirmation proves that the peer has
     /// applied the removal too.
     fn follow_members(&self, before: Option<&[Member]>) {

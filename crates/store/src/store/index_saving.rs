@@ -118,7 +118,7 @@ impl Store {
         }
 
         // Even the smallest compaction makes `KEYS` invalid, and a start would then have to read the whole history. So
-        // an invalid `KEYS` is replaced first. One that is only behind waits for `INDEX`, which is due less often.
+        // an invalid `KEYS` is replaced first. A valid `KEYS` is saved after `INDEX`, which is due less often.
         let is_valid =
             |newest: &&Attempt| (newest.compacted, newest.rewrites) == (index.compacted(), self.log.rewrites);
         let weight = index.live() + (index.keys() - index.live()) / DELETED_KEYS_PER_VERSION;

@@ -101,7 +101,7 @@ pub struct Position {
     pub v2_time_ns: Option<i64>,
 }
 
-/// What to do if a segment file turns out to be damaged while the store is being opened.
+/// The store's reaction to a damaged segment file while it is being opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnBroken {
     Refuse,

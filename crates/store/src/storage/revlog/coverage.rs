@@ -67,12 +67,12 @@ impl RevLog {
     }
 }
 
-/// What an index file says about the segments that it covers.
+/// An index file's list of the segments that it covers.
 pub(crate) struct Description {
     segments: Vec<Described>,
 }
 
-/// What an index file says about one segment.
+/// The facts about one covered segment that a start would otherwise read from its footer.
 struct Described {
     fingerprint: Fingerprint,
     records_end: u32,
