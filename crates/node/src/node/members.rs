@@ -21,6 +21,7 @@ use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{ForwardRefused, MemberChange};
 use quorate_store::meta::members::decode_change;
+use std::collections::VecDeque;
 
 /// The values of Raft's `ConfChangeType`.
 const MAKE_VOTER: u32 = 0;
@@ -36,9 +37,9 @@ const READY_TENTHS: u64 = 9;
 /// The leader's state for membership changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The commit index one tick ago, or `None` in a leader's first tick. A learner whose log reaches this index counts
-    /// as caught up.
-    commit_before: Option<u64>,
+    /// The commit index at each tick of the last election timeout, oldest first. A learner whose log reaches the oldest
+    /// counts as caught up.
+    commits: VecDeque<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
     /// The tick at which this leader last tried to transfer leadership for a membership change. A change that removes
@@ -198,11 +199,19 @@ impl Node {
         self.proposals.committed_change(id);
     }
 
-    /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one tick
-    /// ago. If the learner replaces a voter, the same change removes that voter.
+    /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one
+    /// election timeout ago. If the learner replaces a voter, the same change removes that voter.
+    ///
+    /// Under steady writes a learner always seems one round trip behind. The election timeout is the operator's bound
+    /// for a round trip, so a learner that keeps up passes however far away it is.
     pub(super) fn promote_caught_up(&mut self, now_ms: u64) {
         self.changes.led_ticks += 1;
-        let Some(caught_up) = self.changes.commit_before.replace(self.consensus.commit()) else { return };
+        let commits = &mut self.changes.commits;
+        let oldest =
+            if commits.len() < self.config.election_ticks { commits.front().copied() } else { commits.pop_front() };
+        commits.push_back(self.consensus.commit());
+        let Some(caught_up) = oldest else { return };
+
         if !self.consensus.can_change_members() || self.proposals.next_change().is_some() {
             return;
         }

@@ -1,14 +1,61 @@
-//! Tests a member that rejoins without its data, while the member that it is meant to replace still answers.
+//! Tests when a learner gets its vote: one that is far away, and one that is to replace a member that still answers.
 
-use super::cluster::{Cluster, change, member, replacing};
+use super::cluster::{Cluster, change, member, put, replacing};
 use super::scripts::add_member;
 use crate::api::Input;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
+use std::collections::VecDeque;
 
 fn voters_after(cluster: &mut Cluster, ticks: u64) -> Vec<u64> {
     (0..ticks).for_each(|_| cluster.tick_all());
     cluster.member(2).store.members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
+}
+
+/// Takes a write at each tick, while the answers of the learner 4 are `delay` ticks on their way. Returns whether it gets a vote.
+fn is_promoted_at_a_distance(delay: usize) -> bool {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    cluster.elect(1);
+    cluster.input(1, Input::Propose(vec![change(1, Action::Add, member(4, true), true)]));
+    cluster.settle();
+    add_member(&mut cluster, 4);
+
+    let mut on_the_way = VecDeque::new();
+    for id in 2..200 {
+        cluster.input(1, Input::Propose(vec![put(id, 1)]));
+        cluster.now_ms += 100;
+        cluster.running().into_iter().for_each(|member| cluster.input(member, Input::Tick));
+
+        let mut answers = Vec::new();
+        let mut is_busy = true;
+        while is_busy {
+            answers.extend(cluster.wire.extract_if(.., |letter| letter.0 == 4));
+            is_busy = !cluster.wire.is_empty();
+            if is_busy {
+                cluster.deliver(0);
+            }
+            for id in cluster.running() {
+                is_busy |=
+                    cluster.persist_one(id) | cluster.apply_one(id) | cluster.build_one(id) | cluster.install_one(id);
+            }
+        }
+
+        on_the_way.push_back(answers);
+        if on_the_way.len() > delay {
+            on_the_way
+                .pop_front()
+                .into_iter()
+                .flatten()
+                .for_each(|(from, to, letter)| cluster.hand_over(from, to, letter));
+        }
+    }
+    voters_after(&mut cluster, 0).contains(&4)
+}
+
+#[test]
+fn a_far_learner_is_promoted_unless_it_lags_by_an_election_timeout() {
+    assert!(is_promoted_at_a_distance(4));
+    assert!(!is_promoted_at_a_distance(15));
 }
 
 #[test]
